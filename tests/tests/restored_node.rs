@@ -320,6 +320,49 @@ fn health_warns_when_a_restored_pair_refills_the_only_replica_with_its_later_wri
     }
 }
 
+#[test]
+fn the_log_and_the_plan_of_a_salvage_name_a_later_holder_that_has_more() {
+    let cluster = Cluster::start(&["--no-mount", "--members", "1", "--nodes", "3"]);
+    cluster.line("volume delete demo --force --wait");
+    cluster.line("volume create vital --size 4MiB --wait");
+    let volume = VolumeLoad::attach(&cluster, "vital");
+    volume.write(load::whole(0..1), 1, 1);
+    cluster.wait_whole(WITHIN);
+    let mut holders: Vec<_> = (1..=3).map(|number| format!("node-{number}")).collect();
+    let at = holders.iter().position(|node| cluster.chunks("vital")[0]["primary"] == **node);
+    let (restored, members) = ([holders.remove(at.unwrap())], ["member-1".to_owned()]);
+    let folder = cluster.folder().join("data").join(&restored[0]);
+    let snapshot = cluster.folder().join("snapshot");
+    let all = [&restored[..], &holders, &members].concat();
+    all.iter().for_each(|name| cluster.signal(name, Signal::SIGSTOP));
+    copy(&folder, &snapshot);
+    all.iter().for_each(|name| cluster.signal(name, Signal::SIGCONT));
+    volume.write(load::whole(1..3), 1, 2);
+    dev(&cluster, "stop", &holders[..1]);
+    volume.write(load::whole(3..4), 1, 3);
+    drop(volume);
+    dev(&cluster, "stop", &members);
+    dev(&cluster, "stop", &[&restored[..], &holders[1..]].concat());
+    fs::remove_dir_all(&folder).unwrap();
+    fs::rename(&snapshot, &folder).unwrap();
+
+    dev(&cluster, "start", &[&restored[..], &members].concat());
+    wait::until("the restored node to go on alone", WITHIN, || {
+        let in_sync = cluster.status().map(|_| named(&cluster.chunks("vital")[0], "in_sync"))?;
+        (in_sync == restored).then_some(())
+    });
+    for holder in &holders {
+        dev(&cluster, "start", std::slice::from_ref(holder));
+        crate::identity::wait_for_log(&cluster, &restored[0], &format!("newer={holder}"));
+    }
+    let words = format!("the replica on {} was in sync longer", holders[1]);
+    wait::until("the plan to name the better holder", WITHIN, || {
+        let plan =
+            cluster.ashlar(&["volume", "salvage", "vital", "--dry-run", "--from", &holders[0]]);
+        plan.1.contains(&words).then_some(())
+    });
+}
+
 /// Lets a paused process run again, also if the test fails.
 struct PausedDaemon(Pid);
 

@@ -245,10 +245,18 @@ fn rolled_back(config: &ChunkConfig) -> StuckReason {
              restored from a snapshot or has lost writes"
         ),
         blocked_on: [node].into(),
-        next_action: format!(
-            "`ashlar volume salvage --from` the node that the log of {node} names as newer; this \
-             drops writes made since the restore (see docs/operate/nodes.md)"
-        ),
+        next_action: if config.stale.is_empty() {
+            format!(
+                "restart {node} to continue with its older data: a salvage cannot use the newer \
+                 replica, which is listed as a learner (see docs/operate/nodes.md)"
+            )
+        } else {
+            format!(
+                "start all nodes with its stale replicas, then `ashlar volume salvage --from` the \
+                 last node that the log of {node} names as newer; this drops writes made since the \
+                 restore (see docs/operate/nodes.md)"
+            )
+        },
     }
 }
 

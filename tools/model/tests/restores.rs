@@ -38,7 +38,7 @@ pub(crate) fn risk_of(finding: &Finding) -> Option<&'static str> {
     Some(match finding.harm {
         OldDataWhileHolderAway | OldDataWhileHolderReachable => "Old data",
         EveryCopyGone => "No copy is left",
-        Retired => "The holder stays down",
+        Retired if finding.faults.restores > 1 => "The holder stays down",
         TailDiscarded if finding.faults.unrecorded_writes > 0 => "A write just before a crash",
         LearnerRefilled | SuspectRefilled | ForkDiscarded if is_warned => "The holder is rebuilt",
         TakenForSalvage if is_warned => "The election looks like a salvage",

@@ -14,7 +14,7 @@ pub struct ProcessNonce(pub u64);
 pub struct HistoryTable {
     /// The table says nothing about the positions up to this one.
     pub unknown_upto: Lsn,
-    /// The terms in which clients have written, and the current term. The oldest comes first.
+    /// The terms that have writes, and the current term. The oldest comes first.
     pub terms: Vec<TermSpan>,
     /// The newest write of a client that is known to be committed.
     pub newest_write: Option<CommittedWrite>,
@@ -24,6 +24,8 @@ pub struct HistoryTable {
     pub is_failover: bool,
     /// The stale replicas that have left a serving primary.
     pub departures: Vec<Departure>,
+    /// The replicas that were away while a replica that is stale now was still in sync.
+    pub absences: Vec<Absence>,
 }
 
 /// The part of a term that belongs to a history.
@@ -59,9 +61,21 @@ pub struct Departure {
     pub committed: Lsn,
 }
 
+/// The epochs in which a replica was not in sync. It cannot vouch for their writes, even after it has been refilled.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Absence {
+    /// The node of the replica.
+    pub node: NodeId,
+    /// The epoch before the first one.
+    pub after: Epoch,
+    /// The last one that is known.
+    pub upto: Epoch,
+}
+
 crate::wire_struct! {
+    Absence { node, after, upto }
     ProcessNonce { 0 }
-    HistoryTable { unknown_upto, terms, newest_write, salvaged, is_failover, departures }
+    HistoryTable { unknown_upto, terms, newest_write, salvaged, is_failover, departures, absences }
     TermSpan { term, process, opening_writes, end }
     CommittedWrite { lsn, process }
     Departure { node, last_in_sync, committed }

@@ -105,6 +105,11 @@ pub(super) const MUTANTS: &[Mutant] = &[
         noticed_by: &[TABLES, REPLAY],
     },
     Mutant {
+        rule: "a replica that had left before a referee is no second source for its writes",
+        changes: &[(REFEREES, "&& «!durable.table.was_absent(replica.node, epoch)»", "true")],
+        noticed_by: &[REPLAY],
+    },
+    Mutant {
         rule: "a salvage overrules no write of a later election",
         changes: &[(TABLE, "|salvaged| «write.lsn.term.elected < salvaged»", "true")],
         noticed_by: &[TABLES],

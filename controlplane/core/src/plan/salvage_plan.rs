@@ -96,6 +96,8 @@ pub struct ChunkPlan {
     pub step: SalvageStep,
     /// The nodes of replicas that have lost less than the one that takes over, but are away or not reported.
     pub passed_over: Vec<NodeId>,
+    /// The nodes of replicas that were in sync longer than the one on the node that the operator has named.
+    pub not_named: Vec<NodeId>,
     /// The replica that takes over is not reported by its node, so it may be empty whatever the records say.
     pub is_unreported: bool,
 }
@@ -367,7 +369,7 @@ impl SalvagePlanner<'_> {
 
     /// Adds what the operator has to know about the choice.
     fn describe(&self, config: &ChunkConfig, step: SalvageStep) -> ChunkPlan {
-        let (mut passed_over, mut is_unreported) = (Vec::new(), false);
+        let (mut passed_over, mut not_named, mut is_unreported) = (Vec::new(), Vec::new(), false);
         if let SalvageStep::TakesOver { primary, complete_to, .. } = step {
             is_unreported = complete_to != NEVER_IN_SYNC && !self.is_held(config, primary);
             let is_better =
@@ -381,9 +383,19 @@ impl SalvagePlanner<'_> {
             };
             let better = self.state.salvage_candidates(config).into_iter().filter(is_better);
             let better = better.map(|one| one.replica).filter(|one| !self.is_fenced(*one));
+            if self.request.from.is_some() {
+                not_named.extend(better.clone().map(|replica| replica.node));
+            }
             passed_over.extend(better.filter(may_come).map(|replica| replica.node));
         }
-        ChunkPlan { chunk: config.chunk, epoch: config.epoch, step, passed_over, is_unreported }
+        ChunkPlan {
+            chunk: config.chunk,
+            epoch: config.epoch,
+            step,
+            passed_over,
+            not_named,
+            is_unreported,
+        }
     }
 
     /// The replicas that were once in sync and are not given up, even if they cannot take over now.

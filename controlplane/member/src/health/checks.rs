@@ -126,13 +126,20 @@ fn discarded_writes(status: &v1::GetStatusResponse, now: u64) -> Option<v1::Heal
         all.filter(|(_, writes)| now.saturating_sub(writes.at_unix_millis) < DISCARD_SHOWN_MILLIS)
     };
     let found = recent().map(|(node, writes)| {
-        let which = if writes.committed { "committed writes" } else { "the last writes" };
-        format!("{} discarded {which} of a returning replica of {}", node_name(node), writes.volume)
+        let (which, more) = match writes.committed {
+            true => ("committed writes", ", and possibly of more volumes"),
+            false => ("the last writes", ""),
+        };
+        format!(
+            "{} discarded {which} of a returning replica of {}{more}",
+            node_name(node),
+            writes.volume
+        )
     });
     let found = found.collect::<Vec<_>>().join("; ");
     let remedy = if recent().any(|(_, writes)| writes.committed) {
         "acknowledged writes are lost, because a node was restored from a snapshot or a salvage passed \
-         the replica over: check the volumes that the node's log names, or revert them to a snapshot"
+         the replica over: check all volumes that the node's log names with \"discarding\", or revert them to a snapshot"
     } else {
         "harmless after a power cut; if a node was restored from a snapshot, they may have been \
          acknowledged: check the volumes that its log names"
@@ -219,9 +226,9 @@ fn check_members_caught_up(status: &v1::GetStatusResponse) -> v1::HealthCheck {
 }
 
 fn nodes_up(status: &v1::GetStatusResponse) -> v1::HealthCheck {
-    let away =
-        AwayNode::collapse_similar(&AwayNode::all(&status.nodes, &RebuildOutlook::of(status)));
-    let found: Vec<String> = away.iter().map(|one| one.found.clone()).collect();
+    let away = AwayNode::all(&status.nodes, &RebuildOutlook::of(status));
+    let found: Vec<String> =
+        AwayNode::collapse_similar(&away).into_iter().map(|one| one.found).collect();
     let up = status.nodes.iter().filter(|node| is_up(node)).count();
     let up = counted(up, "node is up", "nodes are up");
     let fine = match status.nodes.iter().filter(|node| !is_up(node)).count() {

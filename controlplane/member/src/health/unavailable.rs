@@ -157,15 +157,16 @@ impl AwayNode {
         Self { found, ..self.clone() }
     }
 
-    /// The next steps for all these nodes. If they differ, each begins with its nodes.
+    /// The next steps for all these nodes. Each begins with its nodes, as it may stand beside the remedy of another check.
     pub(super) fn next_steps(all: &[Self]) -> String {
         let mut alike: BTreeMap<&str, Vec<String>> = BTreeMap::new();
         for away in all {
             alike.entry(&away.next).or_default().push(format!("node-{}", away.node));
         }
-        let step = |(next, nodes): (&&str, &Vec<String>)| match alike.len() {
-            1 => (*next).to_owned(),
-            _ => format!("{}: {next}", nodes.join(", ")),
+        let step = |(next, nodes): (&&str, &Vec<String>)| {
+            let rest = if nodes.len() > NAMED_MAX { ", ..." } else { "" };
+            let named: Vec<&str> = nodes.iter().take(NAMED_MAX).map(String::as_str).collect();
+            format!("{}{rest}: {next}", named.join(", "))
         };
         alike.iter().map(step).collect::<Vec<_>>().join("; ")
     }

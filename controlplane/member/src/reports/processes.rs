@@ -113,8 +113,9 @@ impl KnownProcesses {
         let discarded = details.discarded_writes.iter().filter(is_new).map(|writes| {
             let text = if writes.committed {
                 format!(
-                    "{node} discarded committed writes of {}: a node was restored from a \
-                     snapshot, or a salvage passed over the replica that had them",
+                    "{node} discarded committed writes of {}, and of any other volume that its log \
+                     names: a node was restored from a snapshot, or a salvage passed over the \
+                     replica that had them",
                     writes.volume
                 )
             } else {

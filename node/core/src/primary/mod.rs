@@ -450,6 +450,8 @@ impl Primary {
     pub(crate) fn on_tick(&mut self, durable: &mut ReplicaDurable, context: &mut Context<'_>) {
         if matches!(self.phase, OpeningPhase::Diverged) {
             self.followers.iter_mut().for_each(|follower| follower.says_gone = true);
+            // A referee that returns later may have more than the one that has stopped the chunk.
+            self.ask_referees(durable, context);
             return self.propose(durable, context);
         }
         if self.lacks_committed_writes() {

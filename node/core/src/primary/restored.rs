@@ -27,6 +27,15 @@ impl Primary {
             durable.last
         };
         let comparison = compare(&durable.history_table_upto(last), (from, table));
+        let is_sound = matches!(message, DataMessage::Collected { .. });
+        let is_further_holder = matches!(self.phase, OpeningPhase::Diverged)
+            && is_sound
+            && comparison == Comparison::Lacks;
+        if is_further_holder && self.referees.note_ahead(from) {
+            // The operator salvages from the node that was named last.
+            let chunk = durable.config.chunk;
+            context.out.push(NodeEffect::Alarm(Alarm::RolledBack { chunk, newer: from }));
+        }
         if comparison == Comparison::Contains || self.lacks_committed_writes() {
             return;
         }
@@ -99,6 +108,7 @@ impl Primary {
             return;
         }
         let chunk = durable.config.chunk;
+        self.referees.note_ahead(newer);
         context.out.push(NodeEffect::Alarm(Alarm::RolledBack { chunk, newer }));
         *context.is_rolled_back = true;
         context.dirty.insert(chunk);

@@ -62,6 +62,18 @@ impl Replica {
         }
     }
 
+    /// Reports a stale replica's history, which promises nothing (`restores/referees.rs`). A node that has just returned
+    /// is often asked before its own connection to the primary is up. A lost answer would delay the chunk's fill.
+    pub(super) fn answer_as_referee(&mut self, context: &mut Context<'_>) {
+        let Some((from, term)) = self.asked.take_if(|(from, _)| context.peers.reachable(*from))
+        else {
+            return;
+        };
+        let (config, history) = (&self.durable.config, self.durable.history());
+        let (chunk, epoch) = (config.chunk, config.epoch);
+        context.send_ungated(from, DataMessage::Collected { chunk, epoch, term, history });
+    }
+
     /// Checks a committed position that a primary has announced, now or before its epoch was adopted.
     pub(crate) fn check_announcement(
         &mut self,

@@ -161,9 +161,8 @@ impl Replica {
         if (epoch, from) == (held.epoch, held.primary.node)
             && config.is_sound_stale(self.durable.replica)
         {
-            // It is asked as a referee (`restores/referees.rs`), and promises nothing.
-            let history = self.durable.history();
-            context.send_ungated(from, DataMessage::Collected { chunk, epoch, term, history });
+            self.asked = Some((from, term));
+            self.answer_collect(context);
             return Ok(());
         }
         self.fence_epoch(from, epoch)?;
@@ -183,6 +182,9 @@ impl Replica {
 
     /// Confirms adoption and term, once no former primary can hold a lease over the chunk.
     pub(super) fn answer_collect(&mut self, context: &mut Context<'_>) {
+        if self.asked.is_some() && self.durable.config.is_stale(self.durable.replica) {
+            return self.answer_as_referee(context);
+        }
         if !self.lease_wait.is_over(context.now) {
             return;
         }

@@ -14,9 +14,9 @@ use crate::durable::ReplicaDurable;
 use alloc::boxed::Box;
 use ashlar_types::limit::REPLICAS_PER_CHUNK_MAX;
 use ashlar_types::message::history_table::{
-    CommittedWrite, Departure, HistoryTable, ProcessNonce, TermSpan,
+    Absence, CommittedWrite, Departure, HistoryTable, ProcessNonce, TermSpan,
 };
-use ashlar_types::{ChunkConfig, Lsn, NodeId, Term, wire_struct};
+use ashlar_types::{ChunkConfig, Epoch, Lsn, NodeId, Term, wire_struct};
 
 /// How many terms a table keeps. Terms without a write do not count, so idle chunks never use them up.
 const TERMS_MAX: usize = 8;
@@ -60,7 +60,8 @@ fn is_same_process(one: Option<ProcessNonce>, other: Option<ProcessNonce>) -> bo
 
 /// Whether a peer's table is no larger than a node makes them.
 pub(crate) fn is_plausible(table: &HistoryTable) -> bool {
-    table.terms.len() <= TERMS_MAX && table.departures.len() <= REPLICAS_PER_CHUNK_MAX
+    table.terms.len() <= TERMS_MAX
+        && table.departures.len().max(table.absences.len()) <= REPLICAS_PER_CHUNK_MAX
 }
 
 /// The history table in a replica's durable state. A replica has one from its first term or fill at feature level 5.
@@ -89,6 +90,12 @@ impl KeptTable {
         own.zip(other.terms.last()).is_some_and(|(own, other)| {
             own.term == other.term && !is_same_process(own.process, other.process)
         })
+    }
+
+    /// Whether the replica on this node is known not to have been in sync in that epoch.
+    pub(crate) fn was_absent(&self, node: NodeId, epoch: Epoch) -> bool {
+        let mut absences = self.0.iter().flat_map(|table| &table.absences);
+        absences.any(|absence| absence.node == node && covers(absence, epoch))
     }
 
     /// Keeps the newest committed write before the committed position moves on to another term.
@@ -166,6 +173,7 @@ impl ReplicaDurable {
         if may_be_salvaged && !table.is_failover && self.config.in_sync.len() == 1 {
             table.salvaged = Some(self.config.elected);
         }
+        note_absences(&mut table, &self.config);
         open_term(&mut table, opening, Some(process));
         table
     }
@@ -176,6 +184,30 @@ impl ReplicaDurable {
         table.departures.push(departure);
         table
     }
+}
+
+fn covers(absence: &Absence, epoch: Epoch) -> bool {
+    absence.after < epoch && epoch <= absence.upto
+}
+
+/// Keeps one absence for each replica, for as long as it concerns a stale replica. Two are joined, which at worst keeps
+/// a stale replica longer than needed.
+fn note_absences(table: &mut HistoryTable, config: &ChunkConfig) {
+    let stale = config.stale.iter().map(|(replica, info)| (replica.node, info.last_in_sync));
+    // The configuration no longer says when a learner has left.
+    let learners = config.learners.iter().map(|replica| (replica.node, Epoch(0)));
+    let is_needed = |absence: &Absence| {
+        config.replicas().any(|replica| replica.node == absence.node)
+            && config.stale.iter().any(|(_, info)| covers(absence, info.last_in_sync))
+    };
+    table.absences.retain(is_needed);
+    for (node, after) in stale.chain(learners) {
+        match table.absences.iter_mut().find(|absence| absence.node == node) {
+            Some(known) => (known.after, known.upto) = (known.after.min(after), config.epoch),
+            None => table.absences.push(Absence { node, after, upto: config.epoch }),
+        }
+    }
+    table.absences.retain(is_needed);
 }
 
 /// Whether a table belongs to this term.

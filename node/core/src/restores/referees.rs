@@ -65,6 +65,8 @@ pub(crate) struct Referees {
     listed: Option<Vec<(ReplicaId, StaleInfo)>>,
     pending: Vec<Referee>,
     asked: Retry,
+    /// Of the referees that are ahead, the last epoch in which one was in sync.
+    newest_ahead: Option<Epoch>,
 }
 
 impl Referees {
@@ -76,6 +78,7 @@ impl Referees {
             listed: None,
             pending: Vec::new(),
             asked: Retry::default(),
+            newest_ahead: None,
         }
     }
 
@@ -207,6 +210,16 @@ impl Referees {
         }
     }
 
+    /// Notes that a referee is ahead. Returns whether it has stayed in sync longer than all that were so far, which
+    /// makes it the one to salvage from.
+    pub(crate) fn note_ahead(&mut self, node: NodeId) -> bool {
+        let referee = self.pending.iter().find(|referee| referee.replica.node == node);
+        let left = referee.map(|referee| referee.last_in_sync);
+        let is_newest = left > self.newest_ahead;
+        self.newest_ahead = self.newest_ahead.max(left);
+        is_newest
+    }
+
     /// Judges the history table in a referee's answer. Returns whether it stops the chunk.
     pub(crate) fn is_ahead_by_table(
         &self,
@@ -261,9 +274,12 @@ impl Referees {
     }
 }
 
-/// Whether at most one of the in-sync replicas existed in that epoch.
+/// Whether at most one of the in-sync replicas was in sync in that epoch too.
 fn has_one_source(durable: &ReplicaDurable, epoch: Epoch) -> bool {
-    durable.config.in_sync.iter().filter(|replica| replica.incarnation.0 <= epoch.0).count() <= 1
+    let is_source = |replica: &&ReplicaId| {
+        replica.incarnation.0 <= epoch.0 && !durable.table.was_absent(replica.node, epoch)
+    };
+    durable.config.in_sync.iter().filter(is_source).count() <= 1
 }
 
 impl Referee {

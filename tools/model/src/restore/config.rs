@@ -102,9 +102,4 @@ impl Config {
             was_in_sync_since && self.place_of(*node, later.incarnations[*node]) != Place::InSync
         })
     }
-
-    /// Whether at most one of the in-sync replicas existed in that epoch.
-    pub(super) fn has_one_source(self, epoch: u8) -> bool {
-        self.in_sync().filter(|node| self.incarnations[*node] <= epoch).count() <= 1
-    }
 }

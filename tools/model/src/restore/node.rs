@@ -29,6 +29,8 @@ pub(super) struct Disk {
     pub(super) is_failover: bool,
     /// In the history table: an election may have been a salvage.
     pub(super) may_be_salvaged: bool,
+    /// In the history table: for each replica, the epochs after the first and up to the second, in which it was away.
+    pub(super) absences: [Option<(u8, u8)>; NODES],
     /// For each stale replica, the resume point that it has to confirm.
     pub(super) resume_points: [Option<ResumePoint>; NODES],
 }
@@ -42,6 +44,31 @@ impl Disk {
     /// Replaces some blocks by those of another replica.
     pub(super) const fn copy_blocks(&mut self, blocks: Writes, source: Writes) {
         self.content = self.content & !blocks | source & blocks;
+    }
+
+    /// Keeps the absences that concern a stale replica.
+    pub(super) fn note_absences(&mut self) {
+        let Config { places, epoch, .. } = self.config;
+        let is_needed = |(after, upto): &(u8, u8)| {
+            let mut left = places.iter().filter_map(|place| place.sound_stale_since());
+            left.any(|since| *after < since && since <= *upto)
+        };
+        for (known, place) in self.absences.iter_mut().zip(places) {
+            let after = place.sound_stale_since().or((place == Place::Learner).then_some(0));
+            let kept = known.filter(is_needed);
+            let new = after.map(|after| (kept.map_or(after, |kept| kept.0.min(after)), epoch));
+            *known = new.or(kept).filter(is_needed);
+        }
+    }
+
+    /// Whether at most one of the in-sync replicas was in sync in that epoch too.
+    pub(super) fn has_one_source(&self, epoch: u8) -> bool {
+        let was_absent = |node: usize| {
+            self.absences[node].is_some_and(|(after, upto)| after < epoch && epoch <= upto)
+        };
+        let is_source =
+            |node: &usize| self.config.incarnations[*node] <= epoch && !was_absent(*node);
+        self.config.in_sync().filter(is_source).count() <= 1
     }
 
     pub(super) const fn committed_content(&self) -> Writes {

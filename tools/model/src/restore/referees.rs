@@ -46,6 +46,7 @@ impl Step<'_> {
     }
 
     pub(super) fn share_resume_points(&mut self, primary: usize, follower: usize) {
+        self.disk_mut(follower).absences = self.disk(primary).absences;
         for point in self.disk(primary).resume_points.into_iter().flatten() {
             self.note_resume_point(follower, point);
         }
@@ -63,6 +64,7 @@ impl Step<'_> {
             let disk = self.disk_mut(id);
             disk.may_be_salvaged |=
                 may_be_salvaged && !disk.is_failover && config.in_sync().count() == 1;
+            disk.note_absences();
         }
         if self.switches.has(Rule::SkippedPosition) {
             self.memory_mut(id).primary.left_terms.note(last, primary.term);
@@ -74,11 +76,11 @@ impl Step<'_> {
                 self.note_resume_point(id, ResumePoint { epoch: config.epoch, last });
             }
         }
-        let points = self.disk(id).resume_points;
+        let disk = *self.disk(id);
         self.memory_mut(id).primary.referees = std::array::from_fn(|stale| {
             let is_bound_unconfirmed =
-                config.has_one_source(config.places[stale].sound_stale_since()?);
-            Some(Referee { bound: points[stale]?.last, is_bound_unconfirmed })
+                disk.has_one_source(config.places[stale].sound_stale_since()?);
+            Some(Referee { bound: disk.resume_points[stale]?.last, is_bound_unconfirmed })
         });
     }
 
@@ -131,7 +133,7 @@ impl Step<'_> {
             self.memory(primary).primary.referees[stale].is_some()
                 && config.places[stale]
                     .sound_stale_since()
-                    .is_some_and(|since| config.has_one_source(since))
+                    .is_some_and(|since| self.disk(primary).has_one_source(since))
         })
     }
 }

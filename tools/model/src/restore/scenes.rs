@@ -307,6 +307,20 @@ pub const SMALL_SCENES: &[RestoreScene] = &[
         },
         ..BASE
     },
+    // A replica that was stale before the snapshot returns, and is refilled from the restored one.
+    RestoreScene {
+        name: "one stale and spare",
+        nodes: 4,
+        past: Past::OneStale,
+        restorable: &[0],
+        script: &[Write(0), Crash(1), Restore(0)],
+        budget: Budget {
+            writes: 1,
+            changes: 2,
+            faults: Faults { restores: 1, crashes: 1, ..Faults::NONE },
+        },
+        ..BASE
+    },
     RestoreScene {
         name: "pair, unrecorded write",
         script: &[UnrecordedWrite(0), PowerCut, Restore(0), Restore(1)],

@@ -41,7 +41,7 @@ impl Disk {
 
     fn read(&self, range: BlockRange) -> BlockData {
         let written = range.blocks().filter(|at| self.blocks.contains(at));
-        assemble(range, written.map(|at| block(at)).collect())
+        assemble(range, written.map(block).collect())
     }
 }
 

@@ -244,6 +244,10 @@ fn chunk_of(volume: &VolumeRecord, one: &ChunkPlan, state: &ZoneState) -> v1::Ch
                 chunk.cause +=
                     &format!("; the replica on {node} has lost less, but is not available");
             }
+            for node in &one.not_named {
+                chunk.cause +=
+                    &format!("; the replica on {node} was in sync longer, and will be overwritten");
+            }
         }
         SalvageStep::LeftAlone { lives } => {
             chunk.set_step(v1::SalvageStep::LeftAlone);

@@ -173,7 +173,8 @@ fn the_record_keeps_its_format_and_a_checkpoint_keeps_the_table() {
     let (some, count) = (vec![1], |count: u32| count.to_le_bytes().to_vec());
     let span = [numbers(&[2, 3]), some.clone(), numbers(&[9, 0, 1])].concat();
     let newest = [some.clone(), numbers(&[2, 3, 1]), some, numbers(&[9])].concat();
-    let table = [numbers(&[0, 0, 0]), count(1), span, newest, vec![0, 0], count(0)].concat();
+    let table =
+        [numbers(&[0, 0, 0]), count(1), span, newest, vec![0, 0], count(0), count(0)].concat();
     assert_eq!(written, [vec![15], encode(&chunk), table].concat());
     assert_eq!(Record::get(&mut Reader::new(&written), Default::default()), Ok(record));
     assert_eq!(decode(&encode(&durable)), Ok(durable));
