@@ -4,7 +4,7 @@
 # docker/offline.sh builds an image of the same name from this host's files. With `--build-context build=FOLDER`, the binary
 # comes from the unpacked archive of a release.
 ARG RUNTIME_IMAGE=debian:bookworm-slim
-ARG BUILD_IMAGE=rust:1.95-bookworm
+ARG BUILD_IMAGE=rust:1.100-bookworm
 
 FROM ${BUILD_IMAGE} AS build
 WORKDIR /src

@@ -18,7 +18,7 @@ jobs:
       # In Debian 12, so that the binaries also run with the older C library of RHEL 9.
       - name: Build the files
         run: |
-          docker run --rm --env IMAGE --volume "$PWD:/src" --workdir /src rust:1.95-bookworm sh -ec '
+          docker run --rm --env IMAGE --volume "$PWD:/src" --workdir /src rust:1.100-bookworm sh -ec '
             apt-get update
             apt-get install -y --no-install-recommends rpm gcc-aarch64-linux-gnu libc6-dev-arm64-cross
             git config --global --add safe.directory /src

@@ -199,7 +199,6 @@ enum TopCommand {
 }
 
 /// Runs the command that the process's arguments name.
-#[must_use]
 pub fn main() -> ExitCode {
     ashlar_env::task::abort_on_panic();
     Build::set_current_commit(env!("ASHLAR_BUILT_FROM"));

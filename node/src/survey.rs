@@ -86,7 +86,7 @@ pub(crate) async fn run(config: NodeSettings, figures: SharedFigures) {
     let (mut saved, mut before, mut host) =
         (peaks.clone(), figures().clone(), v1::NodeSurvey::default());
     let mut saving = None::<std::thread::JoinHandle<()>>;
-    for turn in 0.. {
+    for turn in 0..u64::MAX {
         // At first its connections are still being made.
         let is_due = turn < HOST_EVERY || turn % HOST_EVERY == 0;
         figures().wants_paths = is_due;

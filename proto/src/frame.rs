@@ -254,7 +254,7 @@ fn header(kind: u8, body: &[u8], data_len: usize) -> [u8; HEADER_BYTES] {
         [MAGIC, u32::from(kind), length(body.len()), length(data_len), checksum::of_bytes(body)];
     let mut header = [0; HEADER_BYTES];
     let (summed, sum) = header.split_at_mut(HEADER_BYTES - 4);
-    for (bytes, field) in summed.chunks_exact_mut(4).zip(fields) {
+    for (bytes, field) in summed.as_chunks_mut::<4>().0.iter_mut().zip(fields) {
         bytes.copy_from_slice(&field.to_le_bytes());
     }
     sum.copy_from_slice(&checksum::of_bytes(summed).to_le_bytes());

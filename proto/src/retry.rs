@@ -22,7 +22,7 @@ pub struct RetryBudget {
 
 impl RetryBudget {
     fn update(&self, change: impl FnMut(u32) -> Option<u32>) -> bool {
-        self.calls_owed.fetch_update(Ordering::Relaxed, Ordering::Relaxed, change).is_ok()
+        self.calls_owed.try_update(Ordering::Relaxed, Ordering::Relaxed, change).is_ok()
     }
 
     pub(crate) fn on_call(&self) {

@@ -327,7 +327,7 @@ fn seal(record: &impl Message) -> Bytes {
 
 fn unseal<M: Message + Default>(path: &Path, bytes: &[u8]) -> Result<M, SnapshotError> {
     let parts = bytes.split_first_chunk::<8>().and_then(|(magic, rest)| {
-        Some((magic, rest.split_first_chunk::<16>()?)).filter(|_| magic[..7] == MAGIC[..7])
+        (magic[..7] == MAGIC[..7]).then_some((magic, rest.split_first_chunk::<16>()?))
     });
     let (magic, (sum, body)) = parts.ok_or_else(|| damaged(path, "is no record of Ashlar"))?;
     if *magic != MAGIC {

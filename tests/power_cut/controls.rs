@@ -118,7 +118,7 @@ fn open_raw_sled(folder: &Path) -> sled::Db {
 pub(super) fn write_raw_sled(folder: &Path) {
     let db = open_raw_sled(folder);
     settle(folder);
-    for n in 1.. {
+    for n in 1..u64::MAX {
         db.insert(format!("key {n:08}"), value(n)).unwrap();
         db.flush().unwrap();
         acknowledge(n);

@@ -23,7 +23,7 @@ pub(super) fn open_log_on(disk: Arc<dyn Disk>) -> Result<Log, String> {
 }
 
 pub(super) fn write_log(mut log: Log) {
-    for n in 1.. {
+    for n in 1..u64::MAX {
         log.append(n, &value(n)).unwrap();
         if n % 500 == 0 {
             log.truncate_prefix(n - 300).unwrap();

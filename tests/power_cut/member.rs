@@ -78,7 +78,7 @@ fn a_member_rebuilds_a_damaged_metadata_store_from_snapshot_and_log() {
 pub(super) fn write_member(subject: &str, folder: &Path) {
     let mut zone = SingleMember::open(folder, subject).unwrap();
     zone.serve();
-    for n in 1.. {
+    for n in 1..u32::MAX {
         zone.register(n);
         acknowledge(n.into());
     }

@@ -18,7 +18,7 @@ fn open_sled(folder: &Path) -> (SledStore, OpenedAs) {
 
 pub(super) fn write_sled(folder: &Path) {
     let (store, _) = open_sled(folder);
-    for n in 1.. {
+    for n in 1..u64::MAX {
         let mut batch = MetaBatch::new(n);
         batch.put(format!("key {n:08}"), value(n));
         store.commit(batch).unwrap();

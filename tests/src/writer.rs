@@ -136,7 +136,7 @@ fn write_until(
 }
 
 fn fill(buffer: &mut Aligned, number: u64) {
-    for word in buffer.0.chunks_exact_mut(8) {
+    for word in buffer.0.as_chunks_mut::<8>().0 {
         word.copy_from_slice(&number.to_le_bytes());
     }
 }
@@ -153,11 +153,8 @@ pub fn assert_there(path: &Path, seen: &WriterStats) {
     let mut buffer = Box::new(Aligned([0; BLOCK]));
     for (block, number) in &seen.acknowledged {
         file.read_exact_at(&mut buffer.0, block * BLOCK as u64).expect("read a block");
-        let words: Vec<u64> = buffer
-            .0
-            .chunks_exact(8)
-            .map(|word| u64::from_le_bytes(word.try_into().unwrap()))
-            .collect();
+        let words: Vec<u64> =
+            buffer.0.as_chunks::<8>().0.iter().map(|word| u64::from_le_bytes(*word)).collect();
         let found = words[0];
         assert!(words.iter().all(|word| *word == found), "block {block} is torn");
         assert!(

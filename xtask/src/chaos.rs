@@ -202,7 +202,7 @@ impl Runner<'_> {
                     region.keep_logs(&row.scenario, &reports)?;
                     eprintln!("  report and logs: {}", reports.display());
                 } else {
-                    last = Some(region).filter(|_| own.is_none());
+                    last = own.is_none().then_some(region);
                 }
             }
             rows.push(row);

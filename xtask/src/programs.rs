@@ -26,6 +26,8 @@ pub(crate) fn cargo() -> Command {
     }
     // `.ci/run` sets it so that tests print their times. Build scripts watch it too.
     cargo.env_remove("RUSTC_BOOTSTRAP");
+    // The sources of an earlier release name an earlier toolchain, which need not be installed.
+    cargo.envs(option_env!("RUSTUP_TOOLCHAIN").map(|name| ("RUSTUP_TOOLCHAIN", name)));
     cargo
 }
 

@@ -56,7 +56,7 @@ struct SubmitPlan {
 }
 
 /// Most requests have one part.
-type PlannedParts = SmallVec<[(PartPosition, PartContent); 1]>;
+type PlannedParts = SmallVec<(PartPosition, PartContent), 1>;
 
 impl VolumeCore {
     /// `zeroes` is the mode of a zeroing; other requests ignore it.
@@ -332,7 +332,7 @@ fn positions(
     first: u64,
     count: u32,
     blocks_max: u32,
-) -> Result<SmallVec<[PartPosition; 1]>, OpError> {
+) -> Result<SmallVec<PartPosition, 1>, OpError> {
     let mut positions = SmallVec::new();
     for part in geometry.split(first, count).map_err(OpError::Range)? {
         for range in

@@ -104,7 +104,7 @@ fn each_block(
 ) -> Bytes {
     let mut changed = bytes.to_vec();
     numbers
-        .zip(changed.chunks_exact_mut(BLOCK_SIZE))
+        .zip(changed.as_chunks_mut::<BLOCK_SIZE>().0.iter_mut())
         .for_each(|(number, block)| change(number, block));
     changed.into()
 }

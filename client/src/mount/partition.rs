@@ -213,7 +213,7 @@ fn entries(sector: &[u8]) -> Option<Vec<MbrEntry>> {
     if sector.get(510..512)? != b"\x55\xaa" {
         return None;
     }
-    let entries = sector.get(446..510)?.chunks_exact(16).map(|entry| {
+    let entries = sector.get(446..510)?.as_chunks::<16>().0.iter().map(|entry| {
         let is_valid = matches!(*entry.first()?, 0 | 0x80);
         let (kind, start, len) = (*entry.get(4)?, word(entry, 8)?, word(entry, 12)?);
         is_valid.then_some(MbrEntry { kind, start, len })

@@ -325,7 +325,7 @@ impl DiskFile for RealFile {
 
 /// `pwritev2` with `RWF_DSYNC`: the bytes are durable on return. It is short if there are too many parts for one call.
 fn pwrite_dsync(file: &File, parts: &[&[u8]], offset: u64) -> io::Result<usize> {
-    let slices: SmallVec<[IoSlice<'_>; 16]> =
+    let slices: SmallVec<IoSlice<'_>, 16> =
         parts.iter().take(PARTS_MAX).map(|part| IoSlice::new(part)).collect();
     let count = i32::try_from(slices.len()).map_err(|_| io::ErrorKind::InvalidInput)?;
     let offset = i64::try_from(offset).map_err(|_| io::ErrorKind::InvalidInput)?;

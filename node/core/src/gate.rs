@@ -65,9 +65,9 @@ pub struct ReleasedEffects {
     /// Effects, in order.
     pub effects: Vec<NodeEffect>,
     /// The newest acknowledgement of each chunk, by chunk.
-    pub acks: SmallVec<[(ChunkId, Acknowledge); 4]>,
+    pub acks: SmallVec<(ChunkId, Acknowledge), 4>,
     /// Chunks whose local writes have become durable, each once and in order.
-    pub own: SmallVec<[ChunkId; 4]>,
+    pub own: SmallVec<ChunkId, 4>,
     /// Epochs, with their generations, that have become durable.
     pub adopted: BTreeMap<ChunkId, (Epoch, Generation)>,
 }

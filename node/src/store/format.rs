@@ -199,7 +199,7 @@ pub(crate) struct GroupHead {
 /// Continues a hash over the last four bytes of each block. All blocks that end in their own CRC32C have the same
 /// checksum, so that alone would accept such a block of an earlier lap in a torn group.
 pub(crate) fn hash_block_ends(hash: u32, blocks: &[u8]) -> u32 {
-    let ends = blocks.chunks_exact(BLOCK_SIZE).filter_map(|block| block.last_chunk());
+    let ends = blocks.as_chunks::<BLOCK_SIZE>().0.iter().filter_map(|block| block.last_chunk());
     ends.fold(hash, |hash, end| {
         (hash.rotate_left(5) ^ u32::from_le_bytes(*end)).wrapping_mul(0x9e37_79b9)
     })

@@ -210,7 +210,7 @@ impl Journal {
         let head = &staged.head;
         let chain = head.seal(&mut self.group);
         let padded = as_usize(u64::from(head.head_bytes)).next_multiple_of(PAGE);
-        let mut parts: SmallVec<[&[u8]; 16]> = SmallVec::new();
+        let mut parts: SmallVec<&[u8], 16> = SmallVec::new();
         parts.push(self.group.split_at(padded).0);
         parts.extend(staged.contents.iter().map(|content| &content[..]));
         debug_assert_eq!(as_u64(parts.iter().map(|part| part.len()).sum()), head.len());
@@ -230,7 +230,7 @@ pub(crate) struct StagedGroup {
 }
 
 /// The blocks of a group's records. Where latency matters, there are few.
-type GroupContents = SmallVec<[Bytes; 4]>;
+type GroupContents = SmallVec<Bytes, 4>;
 
 impl StagedGroup {
     /// Position after the group.

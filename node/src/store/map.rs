@@ -184,7 +184,7 @@ impl SlotMap {
     }
 
     /// The slots of one part of a chunk; empty if it has no content.
-    pub(crate) fn get(&self, chunk: ChunkId, index: u32) -> SmallVec<[MappedSlot; 2]> {
+    pub(crate) fn get(&self, chunk: ChunkId, index: u32) -> SmallVec<MappedSlot, 2> {
         let slots =
             self.chunks.get(&chunk).into_iter().flat_map(|(_, all)| all.range((index, 0)..));
         let slots = slots.take_while(|(of, _)| *of == index);
@@ -350,7 +350,7 @@ pub(crate) struct SlotChange {
     /// Its blocks afterwards. None: the slot is freed.
     pub(crate) present: Bits,
     /// The runs of new blocks, each with its first one.
-    pub(crate) sums: SmallVec<[(u32, Checksums); 1]>,
+    pub(crate) sums: SmallVec<(u32, Checksums), 1>,
     /// The part had this slot before, and loses none of its blocks there.
     pub(crate) only_adds: bool,
 }

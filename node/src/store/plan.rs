@@ -29,7 +29,7 @@ pub(crate) struct SlotWork {
 #[derive(Debug)]
 struct SlotPart {
     part: (ChunkId, u32),
-    slots: SmallVec<[SlotChange; 1]>,
+    slots: SmallVec<SlotChange, 1>,
     /// Blocks to be written to one of the slots.
     writes: Vec<(BlockRange, BlockContent)>,
 }

@@ -31,7 +31,7 @@ pub(crate) struct ReadJob {
     /// See `LockedState::reading`.
     parity: usize,
     /// The pages of the checksum table that it reads too, each with its content once that is verified.
-    pub(super) pages: SmallVec<[ReadPage; 1]>,
+    pub(super) pages: SmallVec<ReadPage, 1>,
 }
 
 type ReadPage = (TablePage, Option<Box<[u8]>>);

@@ -434,7 +434,7 @@ pub(crate) enum ReadSection {
 }
 
 /// The sections of a read, in order. Most reads have one.
-pub(crate) type ReadSections = SmallVec<[(BlockRange, ReadSection); 1]>;
+pub(crate) type ReadSections = SmallVec<(BlockRange, ReadSection), 1>;
 
 impl ReadSection {
     pub(super) const fn is_hole(&self) -> bool {

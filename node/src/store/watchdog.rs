@@ -26,7 +26,7 @@ impl DiskWait {
     fn add(&self, passed: Duration) -> Option<Duration> {
         let passed = u64::try_from(passed.as_millis()).unwrap_or(u64::MAX);
         let longer = |millis: u64| (millis > 0).then(|| millis.saturating_add(passed));
-        let before = self.0.fetch_update(Relaxed, Relaxed, longer).ok()?;
+        let before = self.0.try_update(Relaxed, Relaxed, longer).ok()?;
         Some(Duration::from_millis(before - 1))
     }
 }

@@ -87,15 +87,15 @@ impl Manifest {
     pub(super) fn decode(record: ManifestRecord) -> Option<Self> {
         let ManifestRecord { size, packs, doubts, basis, compared_unix_millis, verified_to } =
             record;
-        let rows = packs.chunks_exact(PACK_REF_BYTES);
-        let is_whole = rows.remainder().is_empty();
+        let (rows, rest) = packs.as_chunks::<PACK_REF_BYTES>();
+        let is_whole = rest.is_empty();
         let read = |mut row: &[u8]| PackRef {
             segment: row.get_u32_le(),
             name: ObjectName { attempt: row.get_u64_le(), digest: row.get_u128().to_be_bytes() },
             frame_bytes: row.get_u32_le(),
             index_bytes: row.get_u32_le(),
         };
-        let packs: Vec<PackRef> = rows.map(read).collect();
+        let packs: Vec<PackRef> = rows.iter().map(|row| read(row)).collect();
         let fits = |pack: &PackRef| {
             u64::from(pack.segment) * SEGMENT_BYTES < size
                 && pack.frame_bytes <= PACK_BYTES_MAX

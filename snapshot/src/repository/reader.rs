@@ -141,9 +141,9 @@ impl SnapshotReader {
     ) -> Result<Option<Range<u64>>, SnapshotError> {
         let table = self.table(offset / SEGMENT_BYTES).await?;
         let compare = move || {
-            let blocks = (offset..).step_by(BLOCK).zip(content.chunks_exact(BLOCK));
+            let blocks = (offset..).step_by(BLOCK).zip(content.as_chunks::<BLOCK>().0.iter());
             let mut differing = blocks.filter_map(|(at, block)| {
-                let present = (block != [0; BLOCK]).then(|| digest(block));
+                let present = (*block != [0; BLOCK]).then(|| digest(block));
                 (present != table.digest(block_of(at))).then_some(at)
             });
             let first = differing.next()?;

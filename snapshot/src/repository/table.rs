@@ -162,9 +162,9 @@ fn unpack(wanted: &[(BlockPlace, usize)], frames: &[Bytes], content: &mut [u8]) 
     for of_frame in wanted.chunk_by(|a, b| a.0.frame == b.0.frame) {
         decompressor.decompress_to_buffer(frames.next()?, &mut plain).ok()?;
         for (place, at) in of_frame {
-            let block = plain.chunks_exact(BLOCK).nth(place.slot.into())?;
+            let block = plain.as_chunks::<BLOCK>().0.get(usize::from(place.slot))?;
             (digest(block) == place.digest).then_some(())?;
-            content.chunks_exact_mut(BLOCK).nth(*at)?.copy_from_slice(block);
+            content.as_chunks_mut::<BLOCK>().0.get_mut(*at)?.copy_from_slice(block);
         }
     }
     Some(())

@@ -238,7 +238,8 @@ impl Upload<'_> {
             let numbers: Vec<usize> = batch.iter().map(|&(_, number)| number).collect();
             let content = self.repository.blocks(self.volume, parent, numbers.into_iter()).await?;
             let compress = move || {
-                let blocks = batch.iter().zip(content.chunks_exact(BLOCK));
+                let blocks =
+                    batch.iter().zip(content.as_chunks::<BLOCK>().0.iter().map(|block| &block[..]));
                 let block = |(&(place, number), content): (&(BlockPlace, usize), _)| NewBlock {
                     number,
                     digest: place.digest,
@@ -261,8 +262,10 @@ impl Upload<'_> {
         let compare = move || {
             let (mut changed, mut zeros) = (Vec::new(), Vec::new());
             for (start, content) in &read {
-                for (number, content) in (block_of(*start)..).zip(content.chunks_exact(BLOCK)) {
-                    match (content != [0; BLOCK]).then(|| digest(content)) {
+                for (number, content) in
+                    (block_of(*start)..).zip(content.as_chunks::<BLOCK>().0.iter())
+                {
+                    match (*content != [0; BLOCK]).then(|| digest(content)) {
                         same if same == parent.digest(number) => {}
                         Some(digest) => changed.push(NewBlock { number, digest, content }),
                         None => zeros.push(number),

@@ -28,7 +28,7 @@ const AT_RISK_MAX: usize = 64;
 impl SnapshotWorker {
     pub(super) async fn chores(&self, control: &ControlCalls) {
         let region = async {
-            for round in 0_u64.. {
+            for round in 0..u64::MAX {
                 control
                     .learn_installations(
                         round.is_multiple_of(REGION_EVERY.as_secs() / LOOK_EVERY.as_secs()),

@@ -73,6 +73,7 @@ impl Zone {
     }
 
     /// The result of a member that exits by itself.
+    #[expect(clippy::result_large_err, reason = "it is the member's own error type")]
     pub(crate) async fn ended(&mut self, id: u64) -> Result<(), ServerError> {
         let (_, task) = self.members.remove(&id).unwrap();
         tokio::time::timeout(TIMEOUT, task).await.expect("it ends by itself").unwrap()

@@ -10,7 +10,7 @@ use anyhow::{Context, bail, ensure};
 use blkio::{Blkio, ReqFlags};
 use hdrhistogram::Histogram;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 fn main() -> anyhow::Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();

@@ -6,7 +6,7 @@ use anyhow::Context;
 use bytes::Bytes;
 use futures::stream::{self, StreamExt};
 use rand::rngs::SmallRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 
 use crate::run::{BenchError, Device};
 use crate::workload::Workload;

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt};
 use hdrhistogram::Histogram;
 use rand::rngs::SmallRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 
 use crate::report::{BenchReport, Latency};
 use crate::workload::{Operation, Sequence, Workload};

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// Order of the offsets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]

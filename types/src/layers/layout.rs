@@ -42,7 +42,7 @@ impl ChunkConfig {
 
 /// The largest power of two that divides a width.
 const fn lane_blocks(width: u32) -> u32 {
-    width & width.wrapping_neg()
+    width.isolate_lowest_one()
 }
 
 impl ChunkLayout {

@@ -294,7 +294,7 @@ impl Handshake {
         info.put_u32(PAYLOAD_BYTES_MAX);
         reply(out, option, REPLY_INFO, &info);
         for (kind, text) in [(INFO_NAME, &export.name), (INFO_DESCRIPTION, &export.id)] {
-            if wanted.chunks_exact(2).any(|asked| asked == kind.to_be_bytes()) {
+            if wanted.as_chunks::<2>().0.contains(&kind.to_be_bytes()) {
                 info.clear();
                 info.put_u16(kind);
                 info.put_slice(text.as_bytes());

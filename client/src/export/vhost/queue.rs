@@ -23,7 +23,7 @@ const TAKEN: u32 = 1 << 16;
 const ANSWERING: u32 = 2 << 16;
 
 /// Addresses and lengths.
-pub(super) type GuestBuffers = SmallVec<[(u64, u32); 2]>;
+pub(super) type GuestBuffers = SmallVec<(u64, u32), 2>;
 
 #[derive(Debug, Default)]
 pub(super) struct VirtQueue {

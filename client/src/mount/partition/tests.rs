@@ -18,7 +18,8 @@ fn disk(size_bytes: u64, parts: &[(u64, Vec<u8>)]) -> io::Result<Vec<Partition>>
 /// A sector with a table of type, start and length.
 fn mbr(entries: &[(u8, u32, u32)]) -> Vec<u8> {
     let mut sector = vec![0; 512];
-    for (entry, (kind, start, len)) in sector[446..].chunks_exact_mut(16).zip(entries) {
+    for (entry, (kind, start, len)) in sector[446..].as_chunks_mut::<16>().0.iter_mut().zip(entries)
+    {
         entry[4] = *kind;
         entry[8..12].copy_from_slice(&start.to_le_bytes());
         entry[12..16].copy_from_slice(&len.to_le_bytes());

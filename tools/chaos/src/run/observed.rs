@@ -175,7 +175,7 @@ mod tests {
     /// One sample per second of node 1: its primaries and replicas, and whether it is closed and searches are paused.
     fn seen(node: &[(u32, u32, bool)]) -> Vec<ZoneSample> {
         let first = Instant::now();
-        let sample = |(second, &(primaries, replicas, is_limited))| {
+        let sample = |(second, &(primaries, replicas, is_limited)): (u64, &(u32, u32, bool))| {
             let limit = v1::RemirrorLimit {
                 searches_per_second: Some(0),
                 closed_nodes: vec![1],
@@ -185,7 +185,7 @@ mod tests {
             sample.facts = ZoneFacts {
                 nodes: [(1, NodeFacts { primaries, replicas, ..NodeFacts::default() })].into(),
                 degraded_chunks: 3,
-                limit: Some(limit).filter(|_| is_limited),
+                limit: is_limited.then_some(limit),
                 ..ZoneFacts::default()
             };
             sample

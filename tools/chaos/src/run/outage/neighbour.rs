@@ -145,7 +145,7 @@ impl ApiLatencies {
 }
 
 async fn call(mut api: ZoneApi, times: Samples, errors: Arc<Mutex<Vec<String>>>) {
-    for count in 0_u64.. {
+    for count in 0..u64::MAX {
         let began = Instant::now();
         let outcome = if count.is_multiple_of(2) {
             api.status(ANSWER_WITHIN).await.map(drop)
