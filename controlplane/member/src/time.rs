@@ -3,7 +3,7 @@
 use ashlar_types::Time;
 use std::time::Duration;
 
-/// How often [`MemberInput::Tick`] is due: Raft's and the planner's step.
+/// How often `MemberInput::Tick` is due: Raft's and the planner's step.
 pub const TICK_MILLIS: u64 = 50;
 
 /// Both clocks, read at the same moment.

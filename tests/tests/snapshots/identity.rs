@@ -83,7 +83,7 @@ fn a_restored_volume_keeps_the_settings_and_the_name_and_says_that_it_has_no_sch
     assert_eq!(settings("twin"), [500, 30_000, 128 * MIB]);
     assert!(cluster.line("volume delete db").contains("leaves schedule daily"));
     let said = cluster.line("volume create db --from-snapshot db@latest --iops none --wait");
-    assert!(said.contains("its source was in daily"), "{said}");
+    assert!(said.contains("unlike its source, it is not in schedule daily"), "{said}");
     assert_eq!(settings("db"), [0, 30_000, 128 * MIB]);
     let new = take(&cluster, "db");
     assert_eq!(json(&cluster, "snapshot show db@latest")["id"], new["id"]);

@@ -9,8 +9,8 @@ use super::metadata::{Metadata, Package};
 /// The crates of the workspace without their prefix `ashlar-`, lowest rank first.
 const RANKS: &[&[&str]] = &[
     &["types", "plot", "test-size"],
-    &["env", "node-core", "controlplane-core", "client-core", "host-core", "xtask"],
-    &["tls", "log", "model", "core-tests"],
+    &["env", "node-core", "controlplane-core", "client-core", "host-core", "model", "xtask"],
+    &["tls", "log", "core-tests"],
     &["proto", "zone-raft"],
     &["monitor"],
     &["controlplane-member"],
@@ -65,7 +65,10 @@ fn check_package(package: &Package, metadata: &Metadata, report: &mut TidyReport
     for dependency in &package.dependencies {
         let name = dependency.name.as_str();
         let ours = metadata.ours().any(|other| other.name == name);
-        if ours && rank_of(name).is_some_and(|other| other >= rank) {
+        // The model's tests replay its counterexamples on the cores.
+        let is_replayed =
+            package.name == "ashlar-model" && dependency.test_only && PURE.contains(&name);
+        if ours && !is_replayed && rank_of(name).is_some_and(|other| other >= rank) {
             report.problems.push(format!(
                 "{} imports {name}, whose rank is not lower (xtask/src/tidy/ranks.rs)",
                 package.name
