@@ -278,6 +278,17 @@ fn a_learner_that_has_forgotten_its_fill_is_suspect_once_promoted() {
     assert_eq!(node.state(), ReplicaState::Suspect);
 }
 
+/// Found by seed 143941. The primary of an idle chunk asks once, before a connection leads back to it.
+#[test]
+fn a_forgotten_incarnation_of_a_secondary_is_refused_again_on_each_connection_to_its_primary() {
+    let mut node = started(2, 2, following().0.crash());
+    let later = ReplicaId { incarnation: Incarnation(4), ..replica(2) };
+    let config = ChunkConfig { in_sync: vec![replica(1), later, replica(3)], ..config(5) };
+    adopt(&mut node, config);
+    let refused = DataMessage::PeerRefused { chunk: chunk(), refusal: PeerRefusal::NotHeld };
+    assert!(messages(node.link_up(1, 1)).contains(&refused));
+}
+
 #[test]
 fn a_forgotten_incarnation_is_reported_as_gone_so_that_another_is_elected() {
     let mut node = started(1, 2, snapshot());

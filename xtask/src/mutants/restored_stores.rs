@@ -110,6 +110,15 @@ pub(super) const MUTANTS: &[Mutant] = &[
         noticed_by: &[REPLAY],
     },
     Mutant {
+        rule: "a node tells the primary of an idle chunk that it has forgotten an incarnation",
+        changes: &[(
+            "node/core/src/replica/secondary.rs",
+            "(*suspect || «named != replica»)",
+            "false",
+        )],
+        noticed_by: &[MutantCheck::Cores { folder: "node/core", name: "node::rollback::" }],
+    },
+    Mutant {
         rule: "a salvage overrules no write of a later election",
         changes: &[(TABLE, "|salvaged| «write.lsn.term.elected < salvaged»", "true")],
         noticed_by: &[TABLES],

@@ -25,7 +25,9 @@ use alloc::vec::Vec;
 use ashlar_types::level::Feature;
 use ashlar_types::message::data::{DataMessage, PeerRefusal};
 use ashlar_types::message::history_table::HistoryTable;
-use ashlar_types::{BlockData, BlockRange, ChunkConfig, Epoch, Lsn, NodeId, StartNumber, Term};
+use ashlar_types::{
+    BlockData, BlockRange, ChunkConfig, Epoch, Lsn, NodeId, ReplicaId, StartNumber, Term,
+};
 
 /// Number of progress reports to the control plane during a full copy of a chunk.
 const REPORTS_PER_FILL: u64 = 32;
@@ -376,8 +378,11 @@ impl Replica {
     /// reachable, and would otherwise miss the reply until it retries.
     pub(crate) fn resend_replies(&mut self, context: &mut Context<'_>) {
         let ReplicaDurable { config, replica, suspect, .. } = &self.durable;
+        // A restored store may hold an earlier incarnation than the one that is in sync on this node.
+        let is_lost =
+            |named: &ReplicaId| named.node == replica.node && (*suspect || named != replica);
         // The primary of an idle chunk would not ask again.
-        if *suspect && config.is_in_sync(*replica) {
+        if config.in_sync.iter().any(is_lost) {
             let (chunk, refusal) = (config.chunk, PeerRefusal::NotHeld);
             context.send_ungated(config.primary.node, DataMessage::PeerRefused { chunk, refusal });
         }
