@@ -273,6 +273,7 @@ impl World {
     fn dispatch(&mut self, event: SimEvent) {
         match event {
             SimEvent::NodeTick { node, life } => self.node_ticks(node, life),
+            SimEvent::Start { node } if self.pair.keeps_down(node, self.now) => {}
             SimEvent::Start { node } => self.start_node(node),
             SimEvent::Dial { from, to, network, life } => self.dial(from, to, network, life),
             SimEvent::LinkLost { wire, life } => self.link_lost(wire, life),

@@ -21,7 +21,7 @@ use ashlar_controlplane::member::Request;
 use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_proto::v1;
 use ashlar_types::message::data::Network;
-use ashlar_types::{ChunkConfig, ChunkId, NodeId, StoreId};
+use ashlar_types::{ChunkConfig, ChunkId, NodeId, StoreId, Time};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -60,6 +60,15 @@ pub(crate) struct RestoredPair {
     absent_holders: BTreeMap<ChunkId, Vec<NodeId>>,
     /// The pair, while it may act on old configurations and no client uses it.
     unused: Vec<NodeId>,
+    /// All other nodes stay down until then.
+    alone_until: Time,
+}
+
+impl RestoredPair {
+    /// Whether a node must not start yet, even if an earlier fault has scheduled that. It would be a spare.
+    pub(crate) fn keeps_down(&self, node: NodeId, now: Time) -> bool {
+        now < self.alone_until && !self.unused.contains(&node)
+    }
 }
 
 impl World {
@@ -193,6 +202,7 @@ impl World {
         };
         self.pair.absent_holders = self.watch.configs().map(holders_of).collect();
         let away = AWAY_MIN + self.draw_fault_time(AWAY_MIN);
+        self.pair.alone_until = self.now + away;
         let others: Vec<NodeId> =
             self.nodes.keys().copied().filter(|node| !has_node(pair, *node)).collect();
         for node in others {
