@@ -229,6 +229,10 @@ impl ReplicaDurable {
                 self.term = self.term.max(base.term);
                 self.table.on_open_fill(base.term);
                 self.last = *base;
+                // Only a restored primary fills a replica with a history that ends before its committed position.
+                if self.committed > *base {
+                    self.committed = Lsn::ZERO;
+                }
                 self.uncommitted.clear();
             }
             Record::Write { lsn, committed, data, .. } => {

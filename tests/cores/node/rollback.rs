@@ -278,6 +278,20 @@ fn a_learner_that_has_forgotten_its_fill_is_suspect_once_promoted() {
     assert_eq!(node.state(), ReplicaState::Suspect);
 }
 
+/// It would otherwise take itself for a damaged store at its next election, and stop the chunk.
+#[test]
+fn a_replica_that_is_refilled_with_an_older_history_forgets_its_committed_position() {
+    let (mut node, _) = following();
+    node.peer_says(1, mirror(1, at(1), block(0, 1)));
+    node.peer_says(1, DataMessage::Committed { chunk: chunk(), epoch: Epoch(1), lsn: at(1) });
+    node.sync();
+    let mut state = node.crash();
+    for (base, committed) in [(at(1), at(1)), (at(0), Lsn::ZERO)] {
+        state.apply(&Record::OpenFill { chunk: chunk(), base });
+        assert_eq!(state.iter().next().unwrap().1.committed, committed);
+    }
+}
+
 /// Found by seed 143941. The primary of an idle chunk asks once, before a connection leads back to it.
 #[test]
 fn a_forgotten_incarnation_of_a_secondary_is_refused_again_on_each_connection_to_its_primary() {
