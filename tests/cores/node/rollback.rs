@@ -6,7 +6,9 @@ use ashlar_node_core::{NodeInput, Record, ResumePoint};
 use ashlar_types::codec::{Reader, encode};
 use ashlar_types::level::FeatureLevel;
 use ashlar_types::message::cluster::{Change, ControlDown, RemovalReason, ReplicaState};
-use ashlar_types::message::data::{DataMessage, History, PeerRefusal, Uncommitted};
+use ashlar_types::message::data::{DataMessage, History, Network, PeerRefusal, Uncommitted};
+use ashlar_types::message::history_table::{HistoryTable, TermSpan};
+use ashlar_types::message::peer::PeerMessage;
 use ashlar_types::{
     ChunkConfig, Epoch, Generation, Incarnation, Lsn, ReplicaId, RequestId, StaleInfo,
 };
@@ -276,6 +278,25 @@ fn a_learner_that_has_forgotten_its_fill_is_suspect_once_promoted() {
     let (mut node, _) = TestNode::with(2, learning);
     adopt(&mut node, config(3));
     assert_eq!(node.state(), ReplicaState::Suspect);
+}
+
+/// Found by seed 146468. The referee was restored and has opened a term alone. A salvage from it would lose writes.
+#[test]
+fn a_referee_that_has_only_opened_a_later_term_is_not_taken_for_the_newer_one() {
+    for (opening_writes, state) in [(2, ReplicaState::Serving), (1, ReplicaState::Stale)] {
+        let (mut node, committed) = (serving_alone(), lsn(term(1, 5), 2));
+        node.link_up(3, 2);
+        wait(&mut node, &[3]);
+        let span = TermSpan { term: committed.term, process: None, opening_writes, end: 2 };
+        let (epoch, history) = (Epoch(3), committed_to(committed));
+        let answer = DataMessage::Collected { chunk: chunk(), epoch, term: term(1, 2), history };
+        let mut answer = PeerMessage::from(answer);
+        answer.history_table =
+            Some(Box::new(HistoryTable { terms: vec![span], ..Default::default() }));
+        node.feed(NodeInput::from_peer(replica(3).node, Network::Primary, answer));
+        wait(&mut node, &[3]);
+        assert_eq!((node.state(), readopts(&node)), (state, state == ReplicaState::Serving));
+    }
 }
 
 /// It would otherwise take itself for a damaged store at its next election, and stop the chunk.

@@ -44,7 +44,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         rule: "a returning replica with committed writes that its primary lacks stops the chunk",
         changes: &[(
             "node/core/src/restores/referees.rs",
-            "Some(history.committed > point.bound)",
+            "Some(committed > point.bound)",
             "Some(false)",
         )],
         noticed_by: &[NODE],

@@ -27,6 +27,7 @@ impl Primary {
             durable.last
         };
         let comparison = compare(&durable.history_table_upto(last), (from, table));
+        self.referees.note_table(from, table, message);
         let is_sound = matches!(message, DataMessage::Collected { .. });
         let is_further_holder = matches!(self.phase, OpeningPhase::Diverged)
             && is_sound

@@ -48,6 +48,14 @@ pub(crate) fn compare(own: &HistoryTable, (node, other): (NodeId, &HistoryTable)
     }
 }
 
+/// The most that a replica can know to be committed of clients' writes, if its committed position is merely in the
+/// opening of a term.
+pub(super) fn committed_before_opening(table: &HistoryTable, committed: Lsn) -> Option<Lsn> {
+    let span = table.terms.iter().find(|span| span.term == committed.term)?;
+    let newest = table.newest_write.map_or(Lsn::ZERO, |write| write.lsn);
+    (committed.counter <= span.opening_writes).then(|| newest.max(table.unknown_upto))
+}
+
 fn holds(span: &TermSpan, write: CommittedWrite) -> bool {
     span.term == write.lsn.term
         && is_same_process(span.process, write.process)

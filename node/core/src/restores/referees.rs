@@ -10,7 +10,7 @@
 //!   another chunk shows that this store was rolled back. Otherwise they are discarded with a warning.
 //! - Followers are sent the resume points, as one of them may be primary when the referee returns.
 
-use super::history_table::Comparison;
+use super::history_table::{Comparison, committed_before_opening};
 use super::left_terms::LeftTerms;
 use super::resume_points::ResumePoint;
 use crate::context::Context;
@@ -21,7 +21,7 @@ use crate::retry::Retry;
 use alloc::vec::Vec;
 use ashlar_types::level::Feature;
 use ashlar_types::message::data::{DataMessage, History, PeerRefusal};
-use ashlar_types::message::history_table::Departure;
+use ashlar_types::message::history_table::{Departure, HistoryTable};
 use ashlar_types::{ChunkId, Epoch, Generation, Lsn, NodeId, ReplicaId, StaleInfo, Term};
 
 /// What a referee's answer means for its primary.
@@ -50,6 +50,8 @@ struct PointCheck {
     is_bound_unconfirmed: bool,
     /// The referee has reported uncommitted writes beyond the bound.
     has_shown_tail: bool,
+    /// What its table says that it has committed, if that is less than its position.
+    committed_by_table: Option<Lsn>,
 }
 
 /// The checks of one term.
@@ -115,6 +117,7 @@ impl Referees {
                 bound: point.last,
                 is_bound_unconfirmed: has_one_source(durable, info.last_in_sync),
                 has_shown_tail: false,
+                committed_by_table: None,
             });
             if point.is_some() || durable.table.is_kept() {
                 self.pending.push(Referee { replica, last_in_sync: info.last_in_sync, point });
@@ -210,6 +213,17 @@ impl Referees {
         }
     }
 
+    /// Notes what a referee's table says about the committed position in its answer. A restored referee may have opened
+    /// a term alone, whose positions outrank the resume point.
+    pub(crate) fn note_table(&mut self, node: NodeId, table: &HistoryTable, answer: &DataMessage) {
+        let referee = self.pending.iter_mut().find(|referee| referee.replica.node == node);
+        if let Some(point) = referee.and_then(|referee| referee.point.as_mut())
+            && let DataMessage::Collected { history, .. } = answer
+        {
+            point.committed_by_table = committed_before_opening(table, history.committed);
+        }
+    }
+
     /// Notes that a referee is ahead. Returns whether it has stayed in sync longer than all that were so far, which
     /// makes it the one to salvage from.
     pub(crate) fn note_ahead(&mut self, node: NodeId) -> bool {
@@ -293,8 +307,10 @@ impl Referee {
     ) -> Option<bool> {
         let Some(point) = &mut self.point else { return Some(false) };
         let writes = history.uncommitted.iter().filter(|write| write.lsn > point.bound).count();
-        if history.committed > point.bound || writes == 0 || !point.is_bound_unconfirmed {
-            return Some(history.committed > point.bound);
+        let by_table = point.committed_by_table.take();
+        let committed = by_table.map_or(history.committed, |most| most.min(history.committed));
+        if committed > point.bound || writes == 0 || !point.is_bound_unconfirmed {
+            return Some(committed > point.bound);
         }
         if is_own_history && *context.is_rolled_back {
             return Some(true);
