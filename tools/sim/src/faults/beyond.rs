@@ -297,7 +297,9 @@ impl World {
     /// The stuck chunks that the zone's status lists.
     pub(super) fn named_stuck(&mut self) -> BTreeMap<ChunkId, v1::StuckChunk> {
         let request = Request::GetStatus(v1::GetStatusRequest::default());
-        let Ok(Reply::GetStatus(status)) = self.ask_until_done(&request) else {
+        let answer = self.ask_until_done(&request);
+        let Ok(Reply::GetStatus(status)) = answer else {
+            self.journal.remark(self.now, &format!("no status: {answer:?}"));
             return BTreeMap::new();
         };
         if self.bug == InjectedBug::HideStuck {

@@ -131,13 +131,13 @@ impl World {
         stores.map(|store| Some((store.id, self.pair.images.get(image)?.get(&store.id)?))).collect()
     }
 
-    /// With fewer than three replicas the pair could make a chunk whole, and its holder would be retired.
+    /// With fewer than three replicas the pair could make a chunk whole, and its holder would be retired. Damage on the
+    /// pair's disks could not be repaired while the holders are away.
     fn may_restore(&self, pair: Pair) -> bool {
         let has_holder = |config: &ChunkConfig| {
-            let mut holders = config.in_sync.iter().filter(|one| !has_node(pair, one.node));
             config.copies_wanted >= 3
                 && config.in_sync.len() >= 3
-                && holders.all(|holder| self.is_sound(config, *holder))
+                && config.in_sync.iter().all(|replica| self.is_sound(config, *replica))
         };
         pair.iter().all(|one| self.disks_in_image(*one).is_some())
             && self.watch.configs().all(has_holder)
@@ -231,6 +231,7 @@ impl World {
             if self.is_whole() || !self.checker.violations.is_empty() {
                 return;
             }
+            self.control.find_leader();
             for (chunk, stuck) in self.named_stuck() {
                 if !stuck.cause.is_empty() && stuck.next_action.contains("volume salvage") {
                     self.journal.remark(self.now, &format!("{chunk} is stuck: {}", stuck.cause));
