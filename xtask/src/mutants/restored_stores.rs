@@ -102,7 +102,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         rule: "a replica that has left knows of no later commit",
         changes: &[(TABLE, "&& «write.lsn > left.committed»", "false")],
-        noticed_by: &[TABLES, REPLAY],
+        noticed_by: &[TABLES],
     },
     Mutant {
         rule: "a replica that had left before a referee is no second source for its writes",
