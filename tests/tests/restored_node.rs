@@ -274,14 +274,20 @@ fn a_replica_from_the_middle_of_its_fill_is_rebuilt_although_no_peer_remembers_i
     volume.assert_content();
 }
 
-#[test]
-fn health_warns_when_a_restored_pair_refills_the_only_replica_with_its_later_writes() {
+/// The zone's only volume is `vital`. It is attached, and its first MiB is written.
+fn three_nodes_with_a_written_volume(size_options: &str) -> (Cluster, VolumeLoad) {
     let cluster = Cluster::start(&["--no-mount", "--members", "1", "--nodes", "3"]);
     cluster.line("volume delete demo --force --wait");
-    cluster.line("volume create vital --size 64MiB --chunk-size 64MiB --wait");
+    cluster.line(&format!("volume create vital {size_options} --wait"));
     let volume = VolumeLoad::attach(&cluster, "vital");
     volume.write(load::whole(0..1), 1, 1);
     cluster.wait_whole(WITHIN);
+    (cluster, volume)
+}
+
+#[test]
+fn health_warns_when_a_restored_pair_refills_the_only_replica_with_its_later_writes() {
+    let (cluster, volume) = three_nodes_with_a_written_volume("--size 64MiB --chunk-size 64MiB");
     let mut pair: Vec<_> = (1..=3).map(|number| format!("node-{number}")).collect();
     let at = pair.iter().position(|node| cluster.chunks("vital")[0]["primary"] != **node).unwrap();
     let (holder, members) = ([pair.remove(at)], ["member-1".to_owned()]);
@@ -322,12 +328,7 @@ fn health_warns_when_a_restored_pair_refills_the_only_replica_with_its_later_wri
 
 #[test]
 fn the_log_and_the_plan_of_a_salvage_name_a_later_holder_that_has_more() {
-    let cluster = Cluster::start(&["--no-mount", "--members", "1", "--nodes", "3"]);
-    cluster.line("volume delete demo --force --wait");
-    cluster.line("volume create vital --size 4MiB --wait");
-    let volume = VolumeLoad::attach(&cluster, "vital");
-    volume.write(load::whole(0..1), 1, 1);
-    cluster.wait_whole(WITHIN);
+    let (cluster, volume) = three_nodes_with_a_written_volume("--size 4MiB");
     let mut holders: Vec<_> = (1..=3).map(|number| format!("node-{number}")).collect();
     let at = holders.iter().position(|node| cluster.chunks("vital")[0]["primary"] == **node);
     let (restored, members) = ([holders.remove(at.unwrap())], ["member-1".to_owned()]);

@@ -245,7 +245,7 @@ fn rolled_back(config: &ChunkConfig) -> StuckReason {
              restored from a snapshot or has lost writes"
         ),
         blocked_on: [node].into(),
-        next_action: if config.stale.is_empty() {
+        next_action: if config.stale.is_empty() && !config.learners.is_empty() {
             format!(
                 "restart {node} to continue with its older data: a salvage cannot use the newer \
                  replica, which is listed as a learner (see docs/operate/nodes.md)"
