@@ -52,6 +52,8 @@ use wake_list::WakeList;
 pub(crate) const BYTES_IN_PROGRESS_MAX: usize = 320 << 20;
 /// Maximum number of batches per turn, so that an endless stream of input does not delay completions.
 const BATCHES_PER_TURN_MAX: usize = 64;
+/// With more requests in flight, polling gains nothing: others are served while one waits for a wake-up.
+const POLLED_DEPTH_MAX: usize = 4;
 /// Timeout of one map request. The core decides whether to retry.
 const MAP_WITHIN: Duration = Duration::from_secs(4);
 /// How often the attachment's token is renewed: several times within its validity of a day.
@@ -163,7 +165,7 @@ impl VolumeTask {
             task: self,
             base: None,
             clock,
-            busy_poll: BusyPoll::from_environment(),
+            busy_poll: BusyPoll::adaptive(),
             links: BTreeMap::new(),
             woken_links: WakeList::new(),
             received: Vec::new(),
@@ -613,6 +615,9 @@ impl Running {
         }
         let mut touched = std::mem::take(&mut self.touched);
         if !touched.is_empty() || !self.completions.is_empty() {
+            if self.requests.len() > POLLED_DEPTH_MAX {
+                self.busy_poll.note_deep_queue();
+            }
             self.busy_poll.note_request();
         }
         touched.sort_unstable();

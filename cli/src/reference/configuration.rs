@@ -33,7 +33,7 @@ const VARIABLES: &[(&str, &str)] = &[
     (
         ashlar_env::busy_poll::VARIABLE,
         "How long a node or client [polls](../benchmarks/data-path.md#busy-polling) after a request before it sleeps: \
-         0 (default) to 10000 microseconds.",
+         0 to 10000 microseconds. Without it, a client polls only while that pays, and a node never.",
     ),
     (
         "ASHLAR_MOUNT_DEVICE",

@@ -112,6 +112,11 @@ impl OpenRequests {
         self.bytes
     }
 
+    /// The number of requests in the core.
+    pub(super) fn len(&self) -> usize {
+        self.open.len()
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.open.is_empty() && self.waiting.is_empty()
     }
