@@ -143,6 +143,8 @@ impl HolderSupervisor {
     ) -> io::Result<FuseFile> {
         let (file, link) = present(exported, config, dir, is_standby)?;
         self.link = link;
+        // The volume's task runs on the daemon's only runtime.
+        file.serve_on(tokio::runtime::Handle::current());
         Ok(file)
     }
 

@@ -1,7 +1,7 @@
 //! Exports a device as the only file of a FUSE file system.
 //!
 //! The file uses direct I/O, in parallel and asynchronously, without a page cache, so that a read returns what the
-//! volume has. Punched holes free space. Each write is durable when it returns, and fsync waits for earlier ones.
+//! volume has. Punched holes free space. Each write is durable when it returns, so the kernel sends no flush.
 //! [`crate::mount`] puts a loop device on the file to get a block device.
 //!
 //! The mount exists as long as a process has its connection to the kernel open, so it can outlive this process:
@@ -11,8 +11,10 @@
 //!
 //! `client/core/src/fuse_wire.rs` decides which operations the file supports.
 
+mod intake;
 mod kernel;
 mod serve;
+mod session;
 
 pub(crate) use kernel::{
     is_connected, is_open, is_open_by_others, is_open_for_writing, unmount_dead,
@@ -23,17 +25,20 @@ use crate::namespace::{open_outside, outside};
 use ashlar_client_core::fuse_wire::{self, FileAttributes, NegotiatedFeatures};
 use ashlar_env::syscall::retry_on_eintr;
 use ashlar_env::task::spawn_thread;
+use intake::{Durability, Intake};
 use kernel::Kernel;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use serve::{Durability, FuseSession, Server};
+use serve::Server;
+use session::FuseSession;
 use std::io::{self, IoSlice};
 use std::net::Shutdown;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use tokio::runtime::Handle;
 
 pub use ashlar_client_core::fuse_wire::FILE_NAME;
 
@@ -50,6 +55,8 @@ pub struct FuseFile {
     dir: PathBuf,
     terms: NegotiatedFeatures,
     stopping: Arc<AtomicBool>,
+    /// See [`Self::serve_on`].
+    runtime: Arc<OnceLock<Handle>>,
     /// Connected to the serving thread: closed by it when it ends, and shut down here to wake it.
     thread: UnixStream,
     /// Stays mounted when this value is dropped.
@@ -151,10 +158,16 @@ impl FuseFile {
             group: nix::unistd::getegid().as_raw(),
             made_seconds: made.as_secs(),
         };
-        let server =
-            Server { open: open.clone(), device, durable, facts, stopping: stopping.clone(), ours };
+        let intake = Intake::new(open.clone(), (device, durable), facts, stopping.clone());
+        let runtime = Arc::new(OnceLock::new());
+        let server = Server { intake: Arc::new(intake), runtime: runtime.clone(), ours };
         drop(spawn_thread("client-fuse", move || server.run())?);
-        Ok(Self { open, dir: dir.to_owned(), terms, stopping, thread, is_left: false })
+        Ok(Self { open, dir: dir.to_owned(), terms, stopping, runtime, thread, is_left: false })
+    }
+
+    /// Names the runtime of the volume's task. It then takes the requests of a busy file, which saves a wake-up for each.
+    pub(crate) fn serve_on(&self, runtime: Handle) {
+        self.runtime.get_or_init(|| runtime);
     }
 
     /// Its folder, as given to [`mount`].

@@ -93,7 +93,7 @@ async fn serve_one(
     stream.set_nonblocking(false)?;
     let session = Arc::new(VhostSession::new(device.clone()));
     let _end = VhostSessionEnd(session.clone(), stream.try_clone()?);
-    let watched = session::watch(stream.try_clone()?.into())?;
+    let watched = super::watch(stream.try_clone()?.into())?;
     let (say, mut ended) = oneshot::channel();
     let messages = VhostMessages::new(session.clone());
     let of_thread = session.clone();

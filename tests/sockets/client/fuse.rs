@@ -16,6 +16,30 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 #[test]
+fn after_its_first_fsync_the_kernel_sends_no_flush() {
+    if !(have(&["root", "/dev/fuse"]) && in_turn_to_mount()) {
+        return;
+    }
+    let server = MemoryServer::start(64 << 20, false);
+    let dir = server.dir.path().join("fuse");
+    std::fs::create_dir(&dir).unwrap();
+    let mounted = fuse::mount(server.device.clone(), &dir).unwrap();
+    let file = OpenOptions::new().write(true).open(dir.join(fuse::FILE_NAME)).unwrap();
+    file.write_all_at(b"first", 0).and_then(|()| file.sync_data()).unwrap();
+    file.write_all_at(b"second", 0).unwrap();
+    // While nobody takes requests, only an fsync that sends none can end.
+    let connection = mounted.connection().unwrap();
+    assert!(mounted.rest(TIMEOUT));
+    let (ended, outcome) = std::sync::mpsc::channel();
+    let syncing = std::thread::spawn(move || ended.send(file.sync_data().is_ok()).unwrap());
+    let outcome = outcome.recv_timeout(TIMEOUT);
+    let mounted = fuse::take_over(server.device.clone(), &dir, connection).unwrap();
+    syncing.join().unwrap();
+    unmount(mounted);
+    assert_eq!(outcome, Ok(true));
+}
+
+#[test]
 fn the_file_reads_writes_and_gives_space_back_like_a_disk() {
     if !(have(&["root", "/dev/fuse"]) && in_turn_to_mount()) {
         return;

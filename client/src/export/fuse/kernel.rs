@@ -12,6 +12,7 @@ use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 const DEVICE: &str = "/dev/fuse";
 /// Selects the signal for a broken lease (`linux/fcntl.h`); missing in `libc`.
@@ -76,6 +77,15 @@ impl Kernel {
             Ok(_) | Err(Errno::EINTR) => Ok(()),
             Err(error) => Err(error.into()),
         }
+    }
+}
+
+/// Waits for the other end of `stop` to be closed, but no longer than `within`.
+pub(super) fn wait_for_stop(stop: &UnixStream, within: Duration) -> io::Result<()> {
+    let within = PollTimeout::try_from(within).unwrap_or(PollTimeout::MAX);
+    match poll(&mut [PollFd::new(stop.as_fd(), PollFlags::POLLIN)], within) {
+        Ok(_) | Err(Errno::EINTR) => Ok(()),
+        Err(error) => Err(error.into()),
     }
 }
 

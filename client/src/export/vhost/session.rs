@@ -12,7 +12,6 @@ use std::io::{self, Write};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::Notify;
 
@@ -97,13 +96,6 @@ impl ServedQueue {
     }
 }
 
-/// Leaves the descriptor blocking, because others share it.
-pub(super) fn watch(descriptor: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
-    #[allow(unsafe_code, reason = "tokio cannot check that a descriptor stays the same")]
-    // SAFETY: the result owns the descriptor, and nobody replaces it.
-    Ok(unsafe { AsyncFd::register_with_interest(descriptor, Interest::READABLE) }?)
-}
-
 /// Waits for the next edge, without reading.
 pub(super) async fn is_closed_next(watched: &AsyncFd<OwnedFd>) -> io::Result<bool> {
     let mut edge = watched.readable().await?;
@@ -175,7 +167,7 @@ impl VhostSession {
 
     pub(super) async fn serve_queue(self: Arc<Self>, index: u8, kick: File) -> io::Result<()> {
         // Each kick is an edge, so its counter is never read.
-        let kick = watch(kick.into())?;
+        let kick = crate::export::watch(kick.into())?;
         loop {
             loop {
                 let room = self.may_take.notified();
