@@ -29,6 +29,7 @@ mod exports;
 mod failures;
 mod fencing;
 mod floods;
+mod flushes;
 mod forced;
 mod grow;
 mod guest;

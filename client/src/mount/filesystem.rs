@@ -56,6 +56,16 @@ impl FileSystem {
         }
     }
 
+    /// The option with which it sends no flushes. A loop device claims a write cache, although each write is durable when
+    /// it completes. Its `queue/write_cache` is no remedy: that setting outlasts the volume, and would drop the flushes
+    /// of whoever uses the device next. XFS has no such option.
+    const fn option_without_flushes(self) -> Option<&'static str> {
+        match self {
+            Self::Ext4 => Some("nobarrier"),
+            Self::Xfs => None,
+        }
+    }
+
     /// Mount options to try after this error, in order.
     ///
     /// The kernel rejects a second XFS with the same UUID (EINVAL), as on a copy of a volume, because it could be the
@@ -206,7 +216,9 @@ pub(super) fn mount(
     let (mut flags, own) = super::options::split(options);
     flags.set(MsFlags::MS_RDONLY, read_only);
     let mount = |more: Option<&str>| {
-        let text = own.iter().copied().chain(more).collect::<Vec<_>>().join(",");
+        // The user's options come later, so `barrier` still turns flushes on.
+        let all = kind.option_without_flushes().into_iter().chain(own.iter().copied()).chain(more);
+        let text = all.collect::<Vec<_>>().join(",");
         when_free(device, || {
             nix::mount::mount(Some(device), dir, Some(kind.name()), flags, Some(text.as_str()))
         })
