@@ -1,5 +1,6 @@
 //! Handshakes between two ends on loopback.
 
+mod openssl;
 mod records;
 
 use crate::handshake::Securable;
