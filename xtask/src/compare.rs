@@ -19,6 +19,7 @@ use table::{CompareRow, CompareTable, PreviousRatios};
 mod ceph;
 mod database;
 mod disk;
+mod disk_zone;
 mod fio;
 mod journals;
 mod loads;
@@ -61,7 +62,7 @@ pub(crate) struct CompareOptions {
     /// Leave out Ceph even if it is installed.
     #[arg(long = "no-ceph", action = clap::ArgAction::SetFalse)]
     ceph: bool,
-    /// Measure the library, TLS, a mount, vhost-user and pgbench instead, with --dir on a disk.
+    /// Measure the library, TLS, a mount, the FUSE file, vhost-user and pgbench instead, with --dir on a disk.
     #[arg(long)]
     disk: bool,
     /// With --disk: the size of each volume, instead of the largest that fits.
@@ -71,6 +72,9 @@ pub(crate) struct CompareOptions {
     /// of it. That volume is overwritten.
     #[arg(long, requires = "disk", num_args = 2, value_names = ["NAME", "FIO_OPTIONS"], allow_hyphen_values = true)]
     rival: Vec<String>,
+    /// With --disk: the binary of an earlier release, which takes turns too.
+    #[arg(long, requires = "disk", value_name = "FILE")]
+    earlier: Option<PathBuf>,
 }
 
 impl CompareOptions {
@@ -124,8 +128,13 @@ pub(crate) fn run(options: &CompareOptions) -> anyhow::Result<ExitCode> {
     Ok(crate::exit_code(former.is_none_or(|former| is_as_fast(&table, &former))))
 }
 
-/// Builds the driver of vhost-user together with the binary's package, so that they share compiled dependencies.
-fn build_vhost_driver() -> anyhow::Result<PathBuf> {
+/// The driver of vhost-user: the one beside a binary that was named, if there is one. Otherwise it is built together
+/// with the binary's package, so that they share compiled dependencies.
+fn vhost_driver(options: &CompareOptions) -> anyhow::Result<PathBuf> {
+    let beside = options.binary.as_ref().map(|binary| binary.with_file_name("examples/vhost"));
+    if let Some(driver) = beside.and_then(|driver| driver.canonicalize().ok()) {
+        return Ok(driver);
+    }
     let mut cargo = programs::cargo();
     cargo.current_dir(crate::repository()).args(["build", "--release", "--locked"]);
     cargo.args(["-p", "ashlar-cli", "-p", "ashlar-bench", "--example", "vhost"]);

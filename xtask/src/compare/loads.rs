@@ -74,6 +74,10 @@ impl BenchLoad {
         )
     }
 
+    pub(super) const fn is_large_write(&self) -> bool {
+        self.only_writes() && self.block_kib == 1024
+    }
+
     /// Whether it has neither reads nor flushes.
     pub(super) const fn only_writes(&self) -> bool {
         self.reads == 0 && !self.flush
