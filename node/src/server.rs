@@ -551,6 +551,10 @@ impl Storage for Store {
         Self::read(self, requests)
     }
 
+    fn first_with_data(&self, chunk: ChunkId, ranges: &[BlockRange]) -> Option<BlockRange> {
+        Self::first_with_data(self, chunk, ranges)
+    }
+
     fn space(&self) -> StoreUsage {
         Self::space(self)
     }

@@ -17,7 +17,7 @@ use crate::store::{NoSpace, NumberedRecord, ReadDone, ReadRequest, StoreUsage};
 use crate::task::Storage;
 use ashlar_node_core::stats::IoCounts;
 use ashlar_node_core::{DataCore, JournalSeq, LogLine, NodeInput, ReadTicket, Record};
-use ashlar_types::{BLOCK_SIZE, BlockData, ChunkId, StoreId};
+use ashlar_types::{BLOCK_SIZE, BlockData, BlockRange, ChunkId, StoreId};
 use ordered::OrderedReads;
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -51,7 +51,9 @@ pub(crate) struct StoreQueue<S> {
     /// Number of scrub cycles at the end of which the store last verified its metadata.
     scrubbed: u64,
     pub(crate) records: Vec<NumberedRecord>,
-    pub(crate) reads: Vec<ReadRequest>,
+    reads: Vec<ReadRequest>,
+    /// Reads through layers, each with its places in all layers from the top down.
+    layered_reads: Vec<(ReadRequest, Vec<BlockRange>)>,
     /// Records for which the store has no space, in order, and reads that must come after them.
     pub(crate) full: StoreBacklog,
     pub(crate) ordered: OrderedReads,
@@ -137,6 +139,7 @@ impl<S: Storage> StoreQueue<S> {
             scrubbed: 0,
             records: Vec::new(),
             reads: Vec::new(),
+            layered_reads: Vec::new(),
             full: StoreBacklog::default(),
             ordered: OrderedReads::default(),
             scratch: None,
@@ -242,8 +245,24 @@ impl<S: Storage> StoreQueue<S> {
         self.read(inputs);
     }
 
+    /// Collects a read. `below`: see [`ashlar_node_core::NodeEffect::Read`].
+    pub(crate) fn add_read(&mut self, read: ReadRequest, mut below: Vec<BlockRange>) {
+        if below.is_empty() {
+            return self.reads.push(read);
+        }
+        below.insert(0, read.range);
+        self.layered_reads.push((read, below));
+    }
+
     /// Passes the collected reads to the store.
     pub(crate) fn read(&mut self, inputs: &mut Vec<NodeInput>) {
+        // Only this thread appends records, so the content stays as it is until these reads start. A read that has to
+        // wait for records could find data in a layer that is empty now, and therefore passes over none.
+        for (read, places) in self.layered_reads.drain(..) {
+            let starts_now = !self.full.chunks.contains(&read.chunk);
+            let found = starts_now.then(|| self.store.first_with_data(read.chunk, &places));
+            self.reads.push(ReadRequest { range: found.flatten().unwrap_or(read.range), ..read });
+        }
         if self.reads.is_empty() {
             return;
         }

@@ -100,6 +100,11 @@ pub(crate) trait Storage: Send + fmt::Debug {
     /// events.
     fn read(&mut self, requests: Vec<ReadRequest>) -> Vec<ReadDone>;
 
+    /// The first of these ranges that has any data, or else the last. `None` if the store cannot tell.
+    fn first_with_data(&self, _chunk: ChunkId, _ranges: &[BlockRange]) -> Option<BlockRange> {
+        None
+    }
+
     /// Space for data, minus what is reserved for content in memory.
     fn space(&self) -> StoreUsage;
 
@@ -561,10 +566,10 @@ impl<S: Storage + 'static> NodeLoop<S> {
                         queue.records.push((seq, record));
                     }
                 }
-                NodeEffect::Read { store, ticket, chunk, range, status_only } => {
+                NodeEffect::Read { store, ticket, chunk, range, below, status_only } => {
                     if let Some(queue) = Self::queue(&mut self.stores, store) {
                         let ticket = ticket.0;
-                        queue.reads.push(ReadRequest { ticket, chunk, range, status_only });
+                        queue.add_read(ReadRequest { ticket, chunk, range, status_only }, below);
                     }
                 }
                 NodeEffect::Snapshot(SnapshotEffect::Send { to, message }) => {

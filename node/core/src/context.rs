@@ -21,6 +21,7 @@ use crate::tick_schedule::TickSchedule;
 use crate::timing::NodeTiming;
 use crate::urgency::{FillPermit, Fills};
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
 use ashlar_types::level::{Feature, FeatureLevel};
 use ashlar_types::message::data::{DataMessage, Network};
 use ashlar_types::message::history_table::ProcessNonce;
@@ -49,6 +50,8 @@ pub struct NodeIdentity {
 pub(crate) enum PrimaryRead {
     /// A client's read, by its number.
     Client(u64),
+    /// A client's read in which the store may pass over layers without data, by its number.
+    Topmost(u64),
     /// A client's query for which blocks have data; numbered together with its reads.
     BlockStatus(u64),
     /// A query of which parts have content, for waiting writes that may need space.
@@ -389,6 +392,16 @@ impl Context<'_> {
 
     /// Asks the store for blocks.
     pub(crate) fn read(&mut self, chunk: ChunkId, range: BlockRange, purpose: ReadPurpose) {
+        self.read_topmost(chunk, (range, Vec::new()), purpose);
+    }
+
+    /// Asks the store for blocks, or for those below them: see [`NodeEffect::Read`].
+    pub(crate) fn read_topmost(
+        &mut self,
+        chunk: ChunkId,
+        (range, below): (BlockRange, Vec<BlockRange>),
+        purpose: ReadPurpose,
+    ) {
         let ticket = self.tickets.issue();
         if matches!(purpose, ReadPurpose::Scrub(_) | ReadPurpose::Compare(..)) {
             self.tickets.scrubbed += 1;
@@ -402,7 +415,7 @@ impl Context<'_> {
                 PrimaryRead::BlockStatus(_) | PrimaryRead::FillBlockStatus(..) | PrimaryRead::Parts
             )
         );
-        self.out.push(NodeEffect::Read { store, ticket, chunk, range, status_only });
+        self.out.push(NodeEffect::Read { store, ticket, chunk, range, below, status_only });
     }
 
     /// Answers a client.

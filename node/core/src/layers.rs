@@ -45,10 +45,24 @@ pub(crate) struct LayerContext<'a> {
     pub(crate) out: &'a mut LayerEffects,
 }
 
+/// A request of the layers for their primary.
+#[derive(Debug)]
+pub(crate) struct LayerRequest {
+    pub(crate) message: DataMessage,
+    /// For a read: the same blocks in the lower layers, from the top down. The answer may have the content of one of
+    /// these ranges instead, if all ranges above it had no data at that moment.
+    pub(crate) below: Vec<BlockRange>,
+}
+
+impl From<DataMessage> for LayerRequest {
+    fn from(message: DataMessage) -> Self {
+        Self { message, below: Vec::new() }
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct LayerEffects {
-    /// For the primary.
-    pub(crate) requests: Vec<DataMessage>,
+    pub(crate) requests: Vec<LayerRequest>,
     pub(crate) replies: Vec<(ConnectionId, DataMessage)>,
     pub(crate) reports: Vec<LayerReport>,
 }

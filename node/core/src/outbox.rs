@@ -79,6 +79,9 @@ pub enum NodeEffect {
         chunk: ChunkId,
         /// The blocks.
         range: BlockRange,
+        /// The same blocks in lower layers, from the top down. The store may read one of these ranges instead, if `range`
+        /// and the ranges before that one have no data at the moment of the read.
+        below: Vec<BlockRange>,
         /// Report only which blocks have data, without the data.
         status_only: bool,
     },

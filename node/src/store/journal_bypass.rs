@@ -27,7 +27,7 @@ use super::map::slots_of;
 use super::shared::LockedState;
 
 /// Smallest size of a large write in blocks (256 KiB; less in tests). Below it a second sync costs
-/// more than writing the data twice, see the measurements in docs/benchmarks/alternatives.md.
+/// more than writing the data twice.
 pub(crate) const LARGE_BLOCKS: usize = if cfg!(test) { 16 } else { 64 };
 
 /// Most bytes of large writes that are synced with one group, since none of them is acknowledged
@@ -36,6 +36,14 @@ pub(crate) const PLACED_BYTES: u64 = 4 << 20;
 
 /// Slots that one period may claim. Superseded content keeps its slots until the checkpoint.
 const PERIOD_SLOTS_MAX: u32 = 256;
+
+/// Slots that one period may claim for overwrites. The slots that they supersede are free two checkpoints later, so
+/// overwrites circle through three times as many. That is fewer than a store keeps ready (`shrink.rs`). So they land on
+/// blocks that were written before, which is quicker on most file systems and on thin disks.
+pub(super) const PERIOD_OVERWRITES_MAX: usize = 32;
+
+/// A checkpoint writes the state of every replica. So a period may claim one more slot for each so many replicas.
+const REPLICAS_PER_OVERWRITE: usize = 64;
 
 /// A set of blocks of one slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -197,6 +205,7 @@ impl LockedState {
         };
         let newest = self.periods.back_mut()?;
         add_claim(&mut newest.claims, slot, part, bits);
+        newest.overwrite_slots += usize::from(known.is_none() && has_any);
         made.push(NewClaim { slot, bits, fresh: known.is_none() });
         Some(slot)
     }
@@ -279,7 +288,11 @@ impl LockedState {
     /// Whether the newest period should end, because only its checkpoint releases its claims.
     pub(crate) fn is_claim_limit_reached(&self) -> bool {
         let limit = (self.map.capacity() / 32).clamp(1, PERIOD_SLOTS_MAX);
-        self.periods.back().is_some_and(|p| p.claims.len() >= as_usize(u64::from(limit)))
+        let overwrites_max = PERIOD_OVERWRITES_MAX + self.replicas.len() / REPLICAS_PER_OVERWRITE;
+        self.periods.back().is_some_and(|newest| {
+            newest.claims.len() >= as_usize(u64::from(limit))
+                || newest.overwrite_slots.min(newest.claims.len()) >= overwrites_max
+        })
     }
 
     /// Ends the claims of a period whose checkpoint is complete, and frees those of their slots that have no content.

@@ -118,6 +118,8 @@ pub(crate) struct Period {
     pub(crate) closed_at: Option<JournalSeq>,
     /// Blocks of the data file that its large writes use.
     pub(crate) claims: Claims,
+    /// How many slots it has claimed for parts that had one already. Claims that were undone still count.
+    pub(super) overwrite_slots: usize,
     /// Whether its checkpoint may free slots, because data was erased or trimmed.
     pub(crate) frees: bool,
     /// Whether even a busy store should not wait with that: it erases a replica, or has postponed holes (`postpone.rs`).
@@ -126,7 +128,14 @@ pub(crate) struct Period {
 
 impl Period {
     fn new(layer: Layer, claims: Claims) -> Self {
-        Self { layer: Arc::new(layer), closed_at: None, claims, frees: false, frees_soon: false }
+        Self {
+            layer: Arc::new(layer),
+            closed_at: None,
+            claims,
+            overwrite_slots: 0,
+            frees: false,
+            frees_soon: false,
+        }
     }
 }
 
@@ -469,6 +478,13 @@ impl LockedState {
             Some(content) => pieces.push((range, ReadSection::of(content))),
             None => self.locate_on_disk(chunk, range, pieces),
         });
+    }
+
+    /// Whether any block of a range has data.
+    pub(super) fn has_data(&self, chunk: ChunkId, range: BlockRange) -> bool {
+        let mut pieces = ReadSections::new();
+        self.locate(chunk, range, &mut pieces);
+        pieces.iter().any(|(_, piece)| !piece.is_hole())
     }
 
     /// Worst-case journal size of all queued records.

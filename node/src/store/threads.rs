@@ -215,6 +215,16 @@ impl Store {
         done
     }
 
+    /// The first of these ranges that has any data, or else the last. It needs no disk access.
+    pub(crate) fn first_with_data(
+        &self,
+        chunk: ChunkId,
+        ranges: &[BlockRange],
+    ) -> Option<BlockRange> {
+        let state = self.shared.lock();
+        ranges.iter().find(|range| state.has_data(chunk, **range)).or(ranges.last()).copied()
+    }
+
     #[cfg(test)]
     pub(super) const fn shared(&self) -> &Arc<StoreShared> {
         &self.shared

@@ -1,4 +1,4 @@
-//! Ordered reads through the queue of a real store.
+//! Ordered reads and reads of layers, through the queue of a real store.
 
 use super::*;
 use crate::store::{Events, Owner, Store, StoreEvent, StoreOptions};
@@ -33,6 +33,10 @@ impl Storage for Stoppable {
 
     fn read(&mut self, requests: Vec<ReadRequest>) -> Vec<ReadDone> {
         self.store.read(requests)
+    }
+
+    fn first_with_data(&self, chunk: ChunkId, ranges: &[BlockRange]) -> Option<BlockRange> {
+        self.store.first_with_data(chunk, ranges)
     }
 
     fn space(&self) -> StoreUsage {
@@ -200,4 +204,37 @@ fn a_trim_is_saved_whatever_its_length_unless_it_has_too_much_data() {
     rig.overwrite(whole, 0);
     rig.finish();
     assert_eq!(rig.failed, 1);
+}
+
+/// The range that a read of block 30, with 20 and 10 below it, returns. `before_start` runs while the read is queued.
+fn range_read_through_layers(rig: &mut Rig, before_start: impl Fn(&mut Rig)) -> BlockRange {
+    let [top, middle, bottom] = [30, 20, 10].map(|first| BlockRange::new(first, 1));
+    let read = ReadRequest { ticket: 1, chunk: chunk(), range: top, status_only: false };
+    rig.queue.append(&mut rig.inputs);
+    rig.queue.add_read(read, vec![middle, bottom]);
+    rig.queue.read(&mut rig.inputs);
+    before_start(rig);
+    let content = rig.inputs.drain(..).find_map(|input| match input {
+        NodeInput::BlocksRead { content, .. } => content,
+        _ => None,
+    });
+    content.unwrap().range
+}
+
+#[test]
+fn a_read_through_layers_returns_the_topmost_with_data_and_misses_no_write_that_waits() {
+    let mut rig = Rig::new();
+    let block = |first| BlockRange::new(first, 1);
+    assert_eq!(range_read_through_layers(&mut rig, |_| {}), block(10));
+    rig.write(block(10), 1);
+    rig.write(block(20), 2);
+    rig.finish();
+    assert_eq!(range_read_through_layers(&mut rig, |_| {}), block(20));
+    rig.queue.store.is_full = true;
+    rig.write(block(30), 3);
+    let get_space = |rig: &mut Rig| {
+        rig.queue.store.is_full = false;
+        rig.queue.retry_full(&mut rig.inputs);
+    };
+    assert_eq!(range_read_through_layers(&mut rig, get_space), block(30));
 }

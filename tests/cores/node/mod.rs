@@ -15,6 +15,7 @@ mod inspections;
 mod large_trims;
 mod late_messages;
 mod late_reads;
+mod layered_reads;
 mod leases;
 mod monitored;
 mod openings;

@@ -59,6 +59,8 @@ pub(crate) enum SimEvent {
         ticket: ReadTicket,
         chunk: ChunkId,
         range: BlockRange,
+        /// The same blocks in lower layers.
+        below: Vec<BlockRange>,
         status_only: bool,
     },
     /// The answer to a slow read. `asked` has the chunk and the term in which it was asked for.

@@ -286,7 +286,16 @@ impl World {
                 self.arrive(wire, connection, message);
             }
             SimEvent::Synced { node, life, store, seq } => self.synced((node, life), store, seq),
-            SimEvent::BlocksRead { node, life, store, ticket, chunk, range, status_only } => {
+            SimEvent::BlocksRead {
+                node,
+                life,
+                store,
+                ticket,
+                chunk,
+                range,
+                ref below,
+                status_only,
+            } => {
                 // A store that has failed since does not answer.
                 let known = self.nodes.get(&node).and_then(|node| node.store(store));
                 if known.is_some_and(|store| store.reads_wait(chunk)) {
@@ -294,6 +303,7 @@ impl World {
                 } else if self.lives(node, life)
                     && let Some(store) = known
                 {
+                    let range = store.topmost_with_data(chunk, range, below);
                     let read = self.read_blocks(store, chunk, range, status_only);
                     if let Err(fault) = read {
                         self.read_failed(node, chunk, range, fault);
@@ -502,7 +512,7 @@ impl World {
                     }
                     self.persist(id, store, seq, record);
                 }
-                node::NodeEffect::Read { store, ticket, chunk, range, status_only } => {
+                node::NodeEffect::Read { store, ticket, chunk, range, below, status_only } => {
                     if self.reads_late(id, store, ticket, (chunk, range)) {
                         continue;
                     }
@@ -516,6 +526,7 @@ impl World {
                         ticket,
                         chunk,
                         range,
+                        below,
                         status_only,
                     };
                     self.schedule(at, read);

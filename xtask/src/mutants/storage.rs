@@ -21,6 +21,29 @@ const HOLDING: &str = "node/core/src/machine/replica_lifecycle.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
+        rule: "a read that waits for records of its chunk passes over no layer",
+        changes: &[(
+            "node/src/store_queue.rs",
+            "let starts_now = «!self.full.chunks.contains(&read.chunk)»",
+            "true",
+        )],
+        noticed_by: &[MutantCheck::Unit { folder: "node", name: "store_queue::" }],
+    },
+    Mutant {
+        rule: "data from a lower layer is used only if no mask has changed since it was asked for",
+        changes: &[("node/core/src/layers/walk.rs", "masks.version == self.asked_under", "true")],
+        noticed_by: &[MutantCheck::Unit { folder: "node/core", name: "layers::" }],
+    },
+    Mutant {
+        rule: "a read through layers waits for uncommitted writes to the lower layers too",
+        changes: &[(
+            "node/core/src/primary/read.rs",
+            "writes.fold(self.newest_write_over(range), Lsn::max)",
+            "self.newest_write_over(range)",
+        )],
+        noticed_by: &[CORE],
+    },
+    Mutant {
         rule: "records that have passed others on a full store make none of these durable",
         changes: &[("node/src/store_queue.rs", "retain(|range| «seq < range.end»)", "false")],
         noticed_by: &[NODE_TASK],

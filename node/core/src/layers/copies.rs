@@ -7,7 +7,7 @@
 //! - A copy that is a hole, or of version 1, counts as missing: its chunk may be from before there were copies.
 
 use super::job::{LayerFetch, LayerReads, LayerWork, WriteStages};
-use super::masks::stored_at;
+use super::masks::{stored_at, zeros};
 use super::{ChunkLayers, LayerContext};
 use alloc::vec::Vec;
 use ashlar_types::layers::{Lanes, LayerTable};
@@ -61,12 +61,24 @@ pub(super) fn table_writes(lanes: Lanes, table: &LayerTable, is_revert: bool) ->
     writes.into_iter().map(|write| [write].into()).collect()
 }
 
-/// Puts the copies of each stage's masks into a stage before it.
+/// Puts the copies of each stage's masks into a stage before it. A copy that is a hole counts as missing. So the copy of a
+/// block that is emptied gets zeros first, and becomes a hole only after its original.
 pub(super) fn with_mask_copies(lanes: Lanes, stages: WriteStages) -> WriteStages {
-    let copy = |write: &BlockData| {
-        lanes.mask_copy(write.range).map(|range| BlockData { range, ..write.clone() })
+    let with_copies = |stage: Vec<BlockData>| {
+        let (mut before, mut after) = (Vec::new(), Vec::new());
+        for write in &stage {
+            let Some(range) = lanes.mask_copy(write.range) else { continue };
+            let copy = BlockData { range, ..write.clone() };
+            if copy.data.is_empty() {
+                before.push(zeros(range));
+                after.push(copy);
+            } else {
+                before.push(copy);
+            }
+        }
+        [before, stage, after]
     };
-    stages.into_iter().flat_map(|stage| [stage.iter().filter_map(copy).collect(), stage]).collect()
+    stages.into_iter().flat_map(with_copies).collect()
 }
 
 /// Copies all masks of a chunk that has had no copies, and then stores its table as one that has them.

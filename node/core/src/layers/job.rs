@@ -4,7 +4,7 @@ use super::copies::{load_table, plan_first_copies, with_mask_copies};
 use super::masks::mask_with;
 use super::merge::MergeStep;
 use super::walk::LayerWalk;
-use super::{ChunkLayers, FULL, LayerContext, TRY_AGAIN};
+use super::{ChunkLayers, FULL, LayerContext, LayerRequest, TRY_AGAIN};
 use crate::volume_queues::QueuedIo;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
@@ -18,9 +18,11 @@ use ashlar_types::{BlockData, BlockRange, RequestId};
 const WRITES_MAX: usize = 16;
 
 /// The read that a job needs next.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum LayerFetch {
     Content(BlockRange),
+    /// The content of a range, or of one of the ranges below it: see [`LayerRequest::below`].
+    Topmost(BlockRange, Vec<BlockRange>),
     Status(BlockRange),
 }
 
@@ -80,6 +82,8 @@ pub(super) struct LayerJob {
     fetched: LayerReads,
     /// The blocks whose content it waits for, and whether it has asked for their copy instead.
     reading: Option<(BlockRange, bool)>,
+    /// The version of the masks when its last read began.
+    read_under: u64,
     /// `None` while it reads.
     writes: Option<WriteStages>,
     unanswered: usize,
@@ -100,6 +104,7 @@ impl LayerJob {
             work,
             fetched: LayerReads::default(),
             reading: None,
+            read_under: 0,
             writes: None,
             unanswered: 0,
             refusal: None,
@@ -114,17 +119,29 @@ impl LayerJob {
         self.client.take_if(|io| is_meant(io)).inspect(|_| self.refusal = Some(TRY_AGAIN))
     }
 
-    fn send_next_writes(&mut self, id: RequestId, out: &mut Vec<DataMessage>) {
+    fn send_next_writes(&mut self, id: RequestId, out: &mut Vec<LayerRequest>) {
         let Some(stage) = self.writes.iter_mut().flatten().find(|stage| !stage.is_empty()) else {
             return;
         };
         self.unanswered = stage.len().min(WRITES_MAX);
         let stamp = self.stamp;
-        out.extend(stage.drain(..self.unanswered).map(|data| DataMessage::Write {
-            id,
-            stamp,
-            data,
-        }));
+        let write = |data| DataMessage::Write { id, stamp, data }.into();
+        out.extend(stage.drain(..self.unanswered).map(write));
+    }
+
+    fn send_read(&mut self, id: RequestId, fetch: LayerFetch, out: &mut Vec<LayerRequest>) {
+        let stamp = self.stamp;
+        self.unanswered = 1;
+        out.push(match fetch {
+            LayerFetch::Content(range) => {
+                self.reading = Some((range, false));
+                DataMessage::Read { id, stamp, range }.into()
+            }
+            LayerFetch::Topmost(range, below) => {
+                LayerRequest { message: DataMessage::Read { id, stamp, range }, below }
+            }
+            LayerFetch::Status(range) => DataMessage::BlockStatus { id, stamp, range }.into(),
+        });
     }
 }
 
@@ -194,14 +211,14 @@ impl ChunkLayers {
                     && let Some(range) = self.lanes.mask_copy(mask) =>
             {
                 job.reading = Some((mask, true));
-                return context.out.requests.push(DataMessage::Read {
-                    id,
-                    stamp: job.stamp,
-                    range,
-                });
+                let read = DataMessage::Read { id, stamp: job.stamp, range };
+                return context.out.requests.push(read.into());
             }
             (Some((mask, true)), DataMessage::ReadDone { data, .. }) if data.data.is_empty() => {
-                DataMessage::Refused { id, refusal: Refusal::Unreadable(mask) }
+                // If the mask was emptied between the two reads, its original can be read again.
+                let is_unchanged = self.masks.is_settled() && self.masks.version == job.read_under;
+                let refusal = if is_unchanged { Refusal::Unreadable(mask) } else { TRY_AGAIN };
+                DataMessage::Refused { id, refusal }
             }
             (Some((mask, true)), DataMessage::ReadDone { data, .. }) => {
                 if !matches!(job.work, LayerWork::RepairMask(_)) {
@@ -234,7 +251,6 @@ impl ChunkLayers {
     pub(super) fn run(&mut self, number: u32, context: &mut LayerContext<'_>) {
         let (id, has_copies, lanes) = (self.request_id(number), self.has_copies(), self.lanes);
         let Some(job) = self.jobs.get_mut(&number) else { unreachable!("job {number} has ended") };
-        let stamp = job.stamp;
         if job.refusal.is_none() && job.writes.is_none() {
             let plan = match (&mut job.work, &self.table) {
                 (LayerWork::Read(version, walk), Some(table)) if *version == self.version => {
@@ -267,14 +283,8 @@ impl ChunkLayers {
                         Some(if copies_masks { with_mask_copies(lanes, stages) } else { stages });
                 }
                 Err(fetch) => {
-                    job.unanswered = 1;
-                    return context.out.requests.push(match fetch {
-                        LayerFetch::Content(range) => {
-                            job.reading = Some((range, false));
-                            DataMessage::Read { id, stamp, range }
-                        }
-                        LayerFetch::Status(range) => DataMessage::BlockStatus { id, stamp, range },
-                    });
+                    job.read_under = self.masks.version;
+                    return job.send_read(id, fetch, &mut context.out.requests);
                 }
             }
         }

@@ -65,9 +65,14 @@ impl MaskCache {
         self.blocks.get(&block)
     }
 
+    /// Whether no mask is being written.
+    pub(super) const fn is_settled(&self) -> bool {
+        self.version.is_multiple_of(2)
+    }
+
     /// Keeps a block whose read began at this version, unless a mask was written meanwhile.
     pub(super) fn keep(&mut self, block: &BlockData, version: u64) {
-        if version != self.version || !version.is_multiple_of(2) {
+        if version != self.version || !self.is_settled() {
             return;
         }
         if self.added_bytes >= CACHED_BYTES_MAX {

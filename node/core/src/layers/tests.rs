@@ -37,6 +37,8 @@ struct LayerRig {
     level: FeatureLevel,
     /// A block that cannot be read until it is written again.
     damaged: Option<u32>,
+    /// The reads that the primary has served.
+    reads: usize,
 }
 
 impl LayerRig {
@@ -74,6 +76,7 @@ impl LayerRig {
             has_faults: false,
             level: FeatureLevel(4),
             damaged: None,
+            reads: 0,
         }
     }
 
@@ -107,6 +110,10 @@ impl LayerRig {
     fn submit(&mut self, kind: usize) {
         let range =
             BlockRange::new(PLACES[self.below(3)] + self.below(6) as u32, 1 + self.below(4) as u32);
+        self.submit_at(kind, range);
+    }
+
+    fn submit_at(&mut self, kind: usize, range: BlockRange) {
         let (id, ChunkConfig { chunk, epoch, generation, .. }) =
             (RequestId(self.random), self.config.clone());
         let mut stamp = RequestFence { chunk, epoch, generation, session: SessionId(1) };
@@ -127,7 +134,16 @@ impl LayerRig {
         }
     }
 
-    fn serve(&mut self, request: DataMessage) -> (RequestId, DataMessage) {
+    fn serve(&mut self, request: LayerRequest) -> (RequestId, DataMessage) {
+        let LayerRequest { message: mut request, below } = request;
+        if let DataMessage::Read { range, .. } = &mut request {
+            self.reads += 1;
+            for lower in below {
+                if self.disk.range(range.first..range.end()).next().is_none() {
+                    *range = lower;
+                }
+            }
+        }
         let (fault, disk) = (if self.has_faults { self.below(100) } else { 2 }, &mut self.disk);
         let found = |range: BlockRange| {
             disk.range(range.first..range.end()).map(|(_, block)| block.clone())
@@ -298,6 +314,49 @@ fn heads_and_snapshots_read_as_written_and_nothing_is_left_of_deleted_ones() {
 }
 
 #[test]
+fn a_read_through_eight_layers_asks_the_primary_once() {
+    let mut rig = LayerRig::new(1);
+    for name in 1..=8 {
+        rig.submit_at(0, BlockRange::new(name, 1));
+        rig.drain();
+        let name = u64::from(name) + 1;
+        rig.order(&LayerStep::Hold { name });
+        assert_eq!(rig.order(&LayerStep::Freeze { name }), LayerOutcome::Done);
+    }
+    let mut reads_for = |block| {
+        rig.reads = 0;
+        rig.submit_at(2, BlockRange::new(block, 1));
+        rig.drain();
+        rig.reads
+    };
+    // No layer has block 0. The first read loads the masks.
+    assert_eq!(reads_for(0), 1 + 8);
+    assert_eq!(Vec::from_iter((0..=8).map(reads_for)), [1; 9]);
+}
+
+/// A merge punches the parent's block, and then clears the mask that hid it.
+#[test]
+fn data_from_a_lower_layer_is_read_again_if_a_mask_has_changed_meanwhile() {
+    let mut rig = LayerRig::new(1);
+    let block = BlockRange::new(7, 1);
+    rig.submit_at(0, block);
+    rig.change_table(2);
+    rig.submit_at(1, block);
+    rig.drain();
+    rig.submit_at(2, block);
+    let read = rig.out.requests.pop().unwrap();
+    let (id, late_answer) = rig.serve(read);
+    assert!(matches!(&late_answer, DataMessage::ReadDone { data, .. } if data.range == block));
+    // The first steps of the merge, before it changes the table.
+    let mask = LANES.mask(1, block.first);
+    rig.layers.masks.begin_change(mask);
+    assert!(rig.disk.remove(&block.first).is_some() && rig.disk.remove(&mask.first).is_some());
+    rig.layers.masks.end_changes();
+    rig.answers.push((id, late_answer));
+    rig.drain();
+}
+
+#[test]
 fn a_write_waits_for_a_pause_and_breaks_one_that_has_lasted_too_long() {
     for (lasts, outcome) in
         [(Duration::ZERO, LayerOutcome::Done), (LAYER_HOLD_MAX, LayerOutcome::Broken)]
@@ -354,5 +413,26 @@ fn one_damaged_block_of_the_table_or_of_a_mask_costs_no_data_once_the_chunk_has_
             rig.use_at_random();
             rig.change_table(name);
         }
+    }
+}
+
+#[test]
+fn a_damaged_mask_can_be_read_after_each_write_that_empties_it() {
+    for steps in 0..150 {
+        let mut rig = LayerRig::new(steps);
+        rig.level = FeatureLevel(5);
+        let block = BlockRange::new(7, 1);
+        rig.submit_at(0, block);
+        rig.change_table(2);
+        rig.submit_at(1, block);
+        rig.drain();
+        // The merge ends with its primary, at a different step each time.
+        rig.order(&LayerStep::Keep { names: Vec::new(), upto: 2 });
+        (0..steps / 5).for_each(|_| rig.step());
+        rig.replace_primary();
+        let mask = LANES.mask(1, block.first).first;
+        rig.damaged = rig.disk.contains_key(&mask).then_some(mask);
+        rig.submit_at(2, block);
+        rig.drain();
     }
 }

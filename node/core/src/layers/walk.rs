@@ -1,5 +1,9 @@
 //! A read, from the top layer down. It looks at a layer's data, then at its mask, then at its parent: trims and merges
 //! write in the opposite order, so it misses nothing that they move.
+//!
+//! The store is not asked for each layer. It gets the places of all of them, and reads the topmost that has any of the
+//! blocks. That shows the data of several layers at one moment, before their masks are looked at. So it is used only if
+//! no mask has changed since the request.
 
 use super::job::LayerFetch;
 use super::masks::{MaskCache, zeros};
@@ -9,6 +13,7 @@ use ashlar_types::layers::{Lanes, LayerTable, assemble, by_mask_block, masked_ru
 use ashlar_types::message::data::DataMessage;
 use ashlar_types::ranges::{joined, take_out, union};
 use ashlar_types::{BlockData, BlockRange, RequestId};
+use core::iter::successors;
 
 #[derive(Debug)]
 pub(super) struct LayerWalk {
@@ -22,6 +27,10 @@ pub(super) struct LayerWalk {
     mask_from: Option<u32>,
     /// The part whose mask is being read, and the version of the cache.
     reading_mask: Option<(BlockRange, u64)>,
+    /// The version of the masks when the store was last asked for data.
+    asked_under: u64,
+    /// What the store has read in a lower lane, because the lanes down to that one had none of the blocks.
+    from_below: Option<BlockData>,
     content: Vec<BlockData>,
     written: Vec<BlockRange>,
 }
@@ -36,6 +45,8 @@ impl LayerWalk {
             open,
             mask_from: None,
             reading_mask: None,
+            asked_under: 0,
+            from_below: None,
             content,
             written,
         }
@@ -51,8 +62,18 @@ impl LayerWalk {
         loop {
             let span = joined(*self.open.first()?, *self.open.last()?);
             let Some(from) = self.mask_from else {
-                let fetch = if self.is_status { LayerFetch::Status } else { LayerFetch::Content };
-                return Some(fetch(lanes.in_lane(self.lane, span)));
+                let place = lanes.in_lane(self.lane, span);
+                if self.is_status {
+                    return Some(LayerFetch::Status(place));
+                }
+                if !self.take_from_below(lanes, masks) {
+                    self.asked_under = masks.version;
+                    let parents = successors(table.parent(self.lane), |lane| table.parent(*lane));
+                    let below = parents.filter(|_| masks.is_settled());
+                    let below = below.map(|lane| lanes.in_lane(lane, span)).collect();
+                    return Some(LayerFetch::Topmost(place, below));
+                }
+                continue;
             };
             let parent = table.parent(self.lane)?;
             let Some(part) = by_mask_block(span).find(|part| part.first >= from) else {
@@ -66,6 +87,29 @@ impl LayerWalk {
             };
             self.apply_mask(mask, part);
         }
+    }
+
+    /// Learns the data of the present lane from the store's last answer, if that still tells it.
+    fn take_from_below(&mut self, lanes: Lanes, masks: &MaskCache) -> bool {
+        let Some(data) = self.from_below.take().filter(|_| masks.version == self.asked_under)
+        else {
+            return false;
+        };
+        self.take_data(data, lanes);
+        true
+    }
+
+    /// Takes data of the present lane or of a lower one, which means that the present lane has none.
+    fn take_data(&mut self, data: BlockData, lanes: Lanes) {
+        self.mask_from = Some(0);
+        let range = lanes.seen(data.range);
+        if lanes.in_lane(self.lane, range) != data.range {
+            self.from_below = Some(data);
+            return;
+        }
+        let data = BlockData { range, ..data };
+        let found = take_out(&mut self.open, &data.written());
+        self.content.extend(found.into_iter().filter_map(|run| data.part(run)));
     }
 
     fn apply_mask(&mut self, mask: &[u8], part: BlockRange) {
@@ -85,11 +129,7 @@ impl LayerWalk {
                 masks.keep(&data, version);
                 self.apply_mask(&data.data, part);
             }
-            (DataMessage::ReadDone { data, .. }, None) => {
-                let data = BlockData { range: lanes.seen(data.range), ..data };
-                let found = take_out(&mut self.open, &data.written());
-                self.content.extend(found.into_iter().filter_map(|run| data.part(run)));
-            }
+            (DataMessage::ReadDone { data, .. }, None) => self.take_data(data, lanes),
             (DataMessage::BlockStatusReply { written, .. }, _) => {
                 let written: Vec<_> = written.into_iter().map(|run| lanes.seen(run)).collect();
                 self.written.extend(take_out(&mut self.open, &written));

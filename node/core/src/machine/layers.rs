@@ -104,9 +104,9 @@ impl DataCore {
             let ReplicaRole::Primary(primary) = &mut replica.role else {
                 unreachable!("{chunk} has a primary")
             };
-            requests
-                .drain(..)
-                .for_each(|it| primary.on_client(LAYERS, it, &mut replica.durable, context));
+            for request in requests.drain(..) {
+                primary.on_request(LAYERS, request, &mut replica.durable, context);
+            }
         });
         self.layers.effects.requests = requests;
     }

@@ -1,7 +1,7 @@
 //! Store reads for the scrub and for peers, and completion of all store reads.
 
 use super::DataCore;
-use crate::context::ReadPurpose;
+use crate::context::{PrimaryRead, ReadPurpose};
 use crate::outbox::{Alarm, Endpoint, NodeEffect, NodeOutbox, ReadTicket};
 use crate::replica::ReplicaRole;
 use crate::scrub::{ScrubResult, has_digest};
@@ -55,7 +55,9 @@ impl DataCore {
         let Some((store, chunk, range, purpose)) = self.tickets.take_pending_read(ticket) else {
             return self.on_view_blocks(ticket, content, out);
         };
-        if content.is_none() {
+        // After a read through layers has failed, reads of single layers find the damaged range.
+        if content.is_none() && !matches!(purpose, ReadPurpose::Primary(_, PrimaryRead::Topmost(_)))
+        {
             out.push(NodeEffect::Alarm(Alarm::Unreadable { chunk, range }));
         }
         match purpose {

@@ -503,6 +503,9 @@ impl Primary {
                 }
                 None => self.on_unreadable(number, durable, context),
             },
+            PrimaryRead::Topmost(number) => {
+                self.on_topmost_blocks((number, range), content, durable, context);
+            }
             PrimaryRead::Parts => self.on_part_status(range, content.as_ref(), durable, context),
             PrimaryRead::Overwrite => match content {
                 Some(data) => self.overwrite(data, durable, context),

@@ -12,7 +12,7 @@
 //! The lease is checked when the reply is queued, after the content was read, so a pause in between is detected.
 
 use super::Primary;
-use crate::context::Context;
+use crate::context::{Context, PrimaryRead};
 use crate::durable::ReplicaDurable;
 use crate::outbox::ConnectionId;
 use alloc::collections::BTreeMap;
@@ -25,6 +25,8 @@ use core::time::Duration;
 struct ReadOp {
     to: (ConnectionId, RequestId),
     range: BlockRange,
+    /// The ranges of lower layers that the store may read instead.
+    below: Vec<BlockRange>,
     /// The client wants to know which blocks have data, not the data.
     status_only: bool,
     /// The store read failed; it is retried once, after a repair.
@@ -92,9 +94,21 @@ impl Reads {
         self.last_number += 1;
         let (failed, round) = (ReadRepair::Never, self.asked + 1);
         let (content, seen, since) = (None, Lsn::ZERO, now);
-        let op = ReadOp { to, range, status_only, failed, round, content, seen, since };
+        let below = Vec::new();
+        let op = ReadOp { to, range, below, status_only, failed, round, content, seen, since };
         self.ops.insert(self.last_number, op);
         self.last_number
+    }
+
+    pub(super) fn set_below(&mut self, number: u64, below: Vec<BlockRange>) {
+        if let Some(op) = self.ops.get_mut(&number) {
+            op.below = below;
+        }
+    }
+
+    /// Takes the lower ranges of a read; `None` if its client is gone.
+    pub(super) fn take_below(&mut self, number: u64) -> Option<Vec<BlockRange>> {
+        self.ops.get_mut(&number).map(|op| core::mem::take(&mut op.below))
     }
 
     /// Issue time of the oldest pending store read. Reads that wait for a repair do not count.
@@ -218,6 +232,27 @@ impl Reads {
 }
 
 impl Primary {
+    /// Completes a store read that could pass over layers without data.
+    pub(super) fn on_topmost_blocks(
+        &mut self,
+        (number, range): (u64, BlockRange),
+        content: Option<BlockData>,
+        durable: &ReplicaDurable,
+        context: &mut Context<'_>,
+    ) {
+        let Some(below) = self.reads.take_below(number) else { return };
+        let Some(data) = content else {
+            // A failure does not say which layer is damaged. Reading the top one alone does, and repairs it if necessary.
+            let chunk = durable.config.chunk;
+            return context.read_as_primary(self.term, chunk, range, PrimaryRead::Client(number));
+        };
+        // The holes that the store has passed over may be as uncommitted as the data that it has read.
+        let writes = below.into_iter().map(|range| self.newest_write_over(range));
+        let seen = writes.fold(self.newest_write_over(range), Lsn::max);
+        self.reads.filled(number, data, seen);
+        self.advance_reads(durable, context);
+    }
+
     /// Completes the reads that are ready. Begins a round if reads need a proof and no lease provides it.
     pub(super) fn advance_reads(&mut self, durable: &ReplicaDurable, context: &mut Context<'_>) {
         // Needed even without a lease: a round may have completed before the content arrived.

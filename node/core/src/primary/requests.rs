@@ -3,11 +3,12 @@
 use super::Primary;
 use super::full_disks::SpaceCheck;
 use super::parts::PartAllocation;
-use crate::context::{Context, PrimaryRead};
+use crate::context::{Context, PrimaryRead, ReadPurpose};
 use crate::durable::ReplicaDurable;
-use crate::layers::{LAYERS, TRY_AGAIN, is_upkeep};
+use crate::layers::{LAYERS, LayerRequest, TRY_AGAIN, is_upkeep};
 use crate::outbox::ConnectionId;
 use alloc::boxed::Box;
+use alloc::vec::Vec;
 use ashlar_types::layers::SnapshotSession;
 use ashlar_types::limit::{BLOCK_STATUS_BLOCKS_MAX, IO_BLOCKS_MAX};
 use ashlar_types::message::data::{DataMessage, NotReady, Refusal, RequestFence};
@@ -22,6 +23,8 @@ pub(super) struct WaitingRequest {
     pub(super) what: ClientRequest,
     /// A write of a table, a mask or a merge.
     is_upkeep: bool,
+    /// See [`LayerRequest::below`].
+    below: Vec<BlockRange>,
 }
 
 impl WaitingRequest {
@@ -96,6 +99,17 @@ impl Primary {
         durable: &mut ReplicaDurable,
         context: &mut Context<'_>,
     ) {
+        self.on_request(connection, message.into(), durable, context);
+    }
+
+    /// Like [`Self::on_client`], but a read may name the places of lower layers.
+    pub(crate) fn on_request(
+        &mut self,
+        connection: ConnectionId,
+        LayerRequest { message, below }: LayerRequest,
+        durable: &mut ReplicaDurable,
+        context: &mut Context<'_>,
+    ) {
         let (id, stamp, what) = match message {
             DataMessage::Read { id, stamp, range } => (id, stamp, ClientRequest::Read(range)),
             DataMessage::BlockStatus { id, stamp, range } => {
@@ -112,7 +126,7 @@ impl Primary {
         }
         let is_upkeep = connection == LAYERS
             && matches!(&what, ClientRequest::Write(data) if is_upkeep(stamp, data.range, &durable.config));
-        let request = WaitingRequest { connection, id, stamp, what, is_upkeep };
+        let request = WaitingRequest { connection, id, stamp, what, is_upkeep, below };
         // Fast path: most reads find no waiting write, and need not check all stores.
         let is_lone_read =
             self.waiting.is_empty() && !matches!(request.what, ClientRequest::Write(_));
@@ -170,7 +184,13 @@ impl Primary {
                 let op = (request.connection, request.id);
                 let number = self.reads.add(context.now, op, range, false);
                 let chunk = durable.config.chunk;
-                context.read_as_primary(self.term, chunk, range, PrimaryRead::Client(number));
+                if request.below.is_empty() {
+                    context.read_as_primary(self.term, chunk, range, PrimaryRead::Client(number));
+                } else {
+                    self.reads.set_below(number, request.below.clone());
+                    let purpose = ReadPurpose::Primary(self.term, PrimaryRead::Topmost(number));
+                    context.read_topmost(chunk, (range, request.below), purpose);
+                }
             }
             ClientRequest::BlockStatus(range) => {
                 let op = (request.connection, request.id);

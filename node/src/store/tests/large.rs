@@ -1,6 +1,7 @@
 //! Large writes: their content is written once, to blocks that nothing else uses.
 
 use super::*;
+use crate::store::journal_bypass::PERIOD_OVERWRITES_MAX;
 use crate::store::reader::ReadJob;
 
 /// Space for several large records, should they be journalled.
@@ -41,6 +42,20 @@ fn large_content_passes_by_the_journal_and_small_content_does_not() {
     assert_eq!(put(&mut rig, fill(0, 0, 15, 4)), 16 * 4096, "the next smaller is journalled");
     let mixed = Record::Fill { chunk: chunk(0), data: content(0, 64, 5, true) };
     assert!(put(&mut rig, mixed) > 40 * 4096, "with holes it is journalled");
+}
+
+#[test]
+fn overwrites_circle_through_few_slots_also_in_a_large_store() {
+    let options = StoreOptions { capacity_bytes: 8 << 30, ..WIDE };
+    let mut rig = Rig::try_open(&MemDisk::new(), &options).unwrap();
+    rig.append([adopt(0, 1, 1)]).unwrap();
+    for mark in 1..=200 {
+        rig.append([fill(0, 0, 16, mark)]).unwrap();
+        rig.settle().unwrap();
+    }
+    let slots = rig.parts.shared.lock().map.used() as usize;
+    assert!(slots <= 3 * PERIOD_OVERWRITES_MAX, "{slots} slots were written");
+    assert_eq!(marks(&mut rig, 0, 16), [200; 16]);
 }
 
 #[test]

@@ -147,6 +147,17 @@ impl SimStore {
         Ok(self.live.read(chunk, range))
     }
 
+    /// The range that a read through layers reads: the topmost that has any data, or else the lowest.
+    pub(crate) fn topmost_with_data(
+        &self,
+        chunk: ChunkId,
+        top: BlockRange,
+        below: &[BlockRange],
+    ) -> BlockRange {
+        let is_empty = |range: BlockRange| self.live.read(chunk, range).data.is_empty();
+        below.iter().fold(top, |found, lower| if is_empty(found) { *lower } else { found })
+    }
+
     /// Reads a range without verification: wrong content gets matching checksums.
     pub(crate) fn read_unchecked(&self, chunk: ChunkId, range: BlockRange) -> BlockData {
         let mut shown = self.live.clone();
