@@ -342,10 +342,10 @@ mod tests {
         let (_, rest) = page.split_once("```toml\n").unwrap();
         let scenario = Scenario::parse("manual", rest.split_once("```").unwrap().0).unwrap();
         assert_eq!((scenario.steps.len(), scenario.schedule().len()), (2, 4));
-        let chart = include_str!("../../../docs/benchmarks/longest-stalls.svg");
+        let list = include_str!("../../../docs/benchmarks/stalls.md");
         for known in Scenario::all().unwrap() {
             assert!(
-                chart.split(['<', '>']).any(|text| text.trim() == known.name)
+                list.split('`').any(|text| text == known.name)
                     || page.contains(&format!("| `{}` |", known.name)),
                 "{}",
                 known.name
