@@ -229,7 +229,15 @@ impl ChunkLayers {
             (_, answer) => answer,
         };
         match (answer, &mut job.work) {
-            (DataMessage::Refused { refusal, .. }, _) => job.refusal = Some(refusal),
+            (DataMessage::Refused { refusal, .. }, work) => {
+                let goes_on = match work {
+                    LayerWork::Read(_, walk) if is_damage => walk.avoid_hidden_blocks(),
+                    _ => false,
+                };
+                if !goes_on {
+                    job.refusal = Some(refusal);
+                }
+            }
             (answer, LayerWork::Read(_, walk)) => walk.take(answer, self.lanes, &mut self.masks),
             (answer, _) => job.fetched.take(answer),
         }

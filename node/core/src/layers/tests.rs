@@ -138,10 +138,13 @@ impl LayerRig {
         let LayerRequest { message: mut request, below } = request;
         if let DataMessage::Read { range, .. } = &mut request {
             self.reads += 1;
-            for lower in below {
-                if self.disk.range(range.first..range.end()).next().is_none() {
-                    *range = lower;
-                }
+            let is_empty =
+                |range: BlockRange| self.disk.range(range.first..range.end()).count() == 0;
+            let found =
+                below.into_iter().fold(*range, |at, lower| if is_empty(at) { lower } else { at });
+            // After a failure, the primary reads the top layer alone.
+            if !self.damaged.is_some_and(|block| found.contains(block)) {
+                *range = found;
             }
         }
         let (fault, disk) = (if self.has_faults { self.below(100) } else { 2 }, &mut self.disk);
@@ -433,6 +436,22 @@ fn a_damaged_mask_can_be_read_after_each_write_that_empties_it() {
         let mask = LANES.mask(1, block.first).first;
         rig.damaged = rig.disk.contains_key(&mask).then_some(mask);
         rig.submit_at(2, block);
+        rig.drain();
+    }
+}
+
+#[test]
+fn a_damaged_block_that_an_upper_layer_hides_fails_no_read_of_its_neighbours() {
+    for hide in [0, 1] {
+        let mut rig = LayerRig::new(1);
+        rig.submit_at(0, BlockRange::new(4, 5));
+        rig.change_table(2);
+        for block in [5, 7] {
+            rig.submit_at(hide, BlockRange::new(block, 1));
+            rig.drain();
+        }
+        rig.damaged = Some(7);
+        rig.submit_at(2, BlockRange::new(3, 7));
         rig.drain();
     }
 }

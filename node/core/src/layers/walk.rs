@@ -23,6 +23,8 @@ pub(super) struct LayerWalk {
     has_base: bool,
     /// The blocks that no layer has decided yet.
     open: Vec<BlockRange>,
+    /// Further such runs, each with the lane at which it goes on once `open` is decided.
+    postponed: Vec<(u8, BlockRange)>,
     /// Once the lane's data is read: the block from which its mask is still to be applied.
     mask_from: Option<u32>,
     /// The part whose mask is being read, and the version of the cache.
@@ -43,6 +45,7 @@ impl LayerWalk {
             is_status,
             has_base,
             open,
+            postponed: Vec::new(),
             mask_from: None,
             reading_mask: None,
             asked_under: 0,
@@ -54,6 +57,31 @@ impl LayerWalk {
 
     /// `None` once it has its answer.
     pub(super) fn next(
+        &mut self,
+        lanes: Lanes,
+        table: &LayerTable,
+        masks: &MaskCache,
+    ) -> Option<LayerFetch> {
+        loop {
+            if let Some(fetch) = self.next_for_open(lanes, table, masks) {
+                return Some(fetch);
+            }
+            let (lane, run) = self.postponed.pop()?;
+            (self.lane, self.open, self.mask_from, self.from_below) = (lane, vec![run], None, None);
+        }
+    }
+
+    /// Takes the news that the lane's data is unreadable. That read has covered the blocks between the open runs too, which
+    /// upper layers hide. If there are any, the damage may be there: then it goes on run by run, and returns true.
+    pub(super) fn avoid_hidden_blocks(&mut self) -> bool {
+        let has_hidden = self.mask_from.is_none() && self.open.len() > 1;
+        if has_hidden {
+            self.postponed.extend(self.open.drain(1..).map(|run| (self.lane, run)));
+        }
+        has_hidden
+    }
+
+    fn next_for_open(
         &mut self,
         lanes: Lanes,
         table: &LayerTable,
