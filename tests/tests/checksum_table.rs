@@ -41,9 +41,10 @@ fn a_store_without_room_is_named_by_health_and_converts_itself_once_it_has_some(
     let cluster =
         Cluster::start_stored(&["--no-mount"], |folder| released::unpack("91f60c66", folder));
     cluster.line("dev stop node-1");
-    // The holes leave the store no free space to return. Otherwise it would make room for itself within seconds.
-    let script = "mv $0 $0.old; mkdir $0; mount -t tmpfs tmpfs $0; cp -a --sparse=never $0.old/. $0
-        fallocate --dig-holes --offset 112MiB $0/data
+    // The data file stays on the other file system. Otherwise the store would return the space of its free slots within
+    // seconds, and so make room for itself.
+    let script = "mv $0 $0.old; mkdir $0; mount -t tmpfs tmpfs $0; mv $0.old/data $0.data
+        cp -a --sparse=never $0.old/. $0; ln -s $0.data $0/data
         mount -o remount,size=$(($(du -sk $0 | cut -f1) + 256))k $0";
     shell(script, store(&cluster, 1));
     cluster.line("dev start node-1");
