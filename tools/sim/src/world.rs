@@ -286,31 +286,7 @@ impl World {
                 self.arrive(wire, connection, message);
             }
             SimEvent::Synced { node, life, store, seq } => self.synced((node, life), store, seq),
-            SimEvent::BlocksRead {
-                node,
-                life,
-                store,
-                ticket,
-                chunk,
-                range,
-                ref below,
-                status_only,
-            } => {
-                // A store that has failed since does not answer.
-                let known = self.nodes.get(&node).and_then(|node| node.store(store));
-                if known.is_some_and(|store| store.reads_wait(chunk)) {
-                    self.schedule_in(NODE_TICK, event);
-                } else if self.lives(node, life)
-                    && let Some(store) = known
-                {
-                    let range = store.topmost_with_data(chunk, range, below);
-                    let read = self.read_blocks(store, chunk, range, status_only);
-                    if let Err(fault) = read {
-                        self.read_failed(node, chunk, range, fault);
-                    }
-                    self.input(node, node::NodeInput::BlocksRead { ticket, content: read.ok() });
-                }
-            }
+            SimEvent::BlocksRead { .. } => self.answer_read(event),
             SimEvent::ReadLate { node, life, ticket, content, asked } => {
                 if self.lives(node, life) {
                     self.note_late_read(node, asked);
@@ -350,6 +326,37 @@ impl World {
             SimEvent::Control(event) => self.control_event(event),
             SimEvent::Fault(fault) => self.inject(fault),
             SimEvent::Resume { host, number } => self.resume(host, number),
+        }
+    }
+
+    /// Lets a store answer a [`SimEvent::BlocksRead`], or schedules that event again while the store's reads wait.
+    fn answer_read(&mut self, event: SimEvent) {
+        let SimEvent::BlocksRead {
+            node,
+            life,
+            store,
+            ticket,
+            chunk,
+            range,
+            ref below,
+            status_only,
+        } = event
+        else {
+            unreachable!("only reads are answered");
+        };
+        // A store that has failed since does not answer.
+        let known = self.nodes.get(&node).and_then(|node| node.store(store));
+        if known.is_some_and(|store| store.reads_wait(chunk)) {
+            self.schedule_in(NODE_TICK, event);
+        } else if self.lives(node, life)
+            && let Some(store) = known
+        {
+            let range = store.topmost_with_data(chunk, range, below);
+            let read = self.read_blocks(store, chunk, range, status_only);
+            if let Err(fault) = read {
+                self.read_failed(node, chunk, range, fault);
+            }
+            self.input(node, node::NodeInput::BlocksRead { ticket, content: read.ok() });
         }
     }
 
