@@ -203,7 +203,7 @@ impl Takeover {
         (BlockDevice { info, size, queue }, outcome)
     }
 
-    /// Returns when the source has detached, while a client here may write: a guest that is idle has arrived. Also
+    /// Returns when the source has detached, while a client here uses the volume: a guest that is idle has arrived. Also
     /// when another client has come, so that the takeover fails.
     async fn source_has_left(&self) {
         let (mut control, id) = (self.control.clone(), self.source.0.to_string());
@@ -211,15 +211,17 @@ impl Takeover {
             tokio::time::sleep(ASK_EVERY).await;
             if let Ok(now) = control.volume(&id, Generation::READER, CONFIRM_WITHIN).await
                 && (is_overtaken(&now, self.source.1.source.0)
-                    || (now.attachment.is_none() && self.has_writer().await))
+                    || (now.attachment.is_none() && self.has_machine().await))
             {
                 return;
             }
         }
     }
 
-    async fn has_writer(&self) -> bool {
-        self.clients.writers() > 0 || self.clients.is_written_as_file().await == Some(true)
+    /// QEMU opens the file of a CD-ROM or a read-only disk only for reading. If such a standby did not take over, the
+    /// target of the next migration would find the volume free, and fence the guest before it has left.
+    async fn has_machine(&self) -> bool {
+        self.clients.writers() > 0 || self.clients.is_open_as_file().await == Some(true)
     }
 
     async fn take_over(mut self) -> Result<(Volume, VolumeMap), DaemonError> {

@@ -8,7 +8,7 @@
 //! A connection is counted before the file is checked, and a mount opens the file before it reads the count, so at
 //! least one of them sees the other.
 
-use crate::export::fuse::is_open_for_writing;
+use crate::export::fuse::{is_open_by_others, is_open_for_writing};
 use crate::export::ublk::note;
 use crate::namespace::outside;
 use ashlar_env::task::spawn_thread;
@@ -71,12 +71,20 @@ impl Clients {
     /// Whether the volume's file is open for writing: by the loop device of a mount, or by a program such as a virtual
     /// machine. None if unknown, for example when a stopping daemon has unmounted the file.
     pub(crate) async fn is_written_as_file(&self) -> Option<bool> {
+        self.look_at_file(is_open_for_writing).await
+    }
+
+    /// Like [`Self::is_written_as_file`], but a program that only reads the file counts too.
+    pub(crate) async fn is_open_as_file(&self) -> Option<bool> {
+        self.look_at_file(is_open_by_others).await
+    }
+
+    async fn look_at_file(&self, is_used: fn(&File) -> io::Result<bool>) -> Option<bool> {
         let Some(file) = self.0.file.get().cloned() else { return Some(false) };
         let (say, said) = oneshot::channel();
         // In this order: a mount has the file open until its ublk device is in use.
-        let is_written =
-            move || Ok(is_open_for_writing(&File::open(&file)?)? || note::is_in_use(&file));
-        let look = move || drop(say.send(outside(is_written)));
+        let is_in_use = move || Ok(is_used(&File::open(&file)?)? || note::is_in_use(&file));
+        let look = move || drop(say.send(outside(is_in_use)));
         // On a detached thread: it hangs while the file is not served.
         let started = spawn_thread("client-lease", look);
         let looked = match started {
@@ -84,7 +92,7 @@ impl Clients {
             Err(error) => Ok(Ok(Err(error))),
         };
         match looked {
-            Ok(Ok(Ok(is_written))) => Some(is_written),
+            Ok(Ok(Ok(is_in_use))) => Some(is_in_use),
             Ok(Ok(Err(error))) => match error.kind() {
                 // Leases are switched off (fs.leases-enable).
                 io::ErrorKind::InvalidInput => {
