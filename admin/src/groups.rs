@@ -4,7 +4,7 @@ mod snapshots;
 
 use crate::connect::{client_token, ensure_token};
 use crate::{Admin, ErrorReason, Failure, FailureKind, RestoredVolume, failure, v1};
-use ashlar_client::snapshot_name::SnapshotUse;
+use ashlar_client::snapshot_name::{SnapshotUse, note_rename, present_volume_name};
 
 /// Options of [`Admin::restore_group`].
 #[derive(Debug, Clone, Default)]
@@ -116,7 +116,9 @@ impl Admin {
         }
         let mut requests = Vec::new();
         for snapshot in if first.group.is_empty() { vec![first.id] } else { first.group } {
-            let old = self.resolve_snapshot(what, &snapshot, SnapshotUse::Read).await?.volume_name;
+            let mut found = self.resolve_snapshot(what, &snapshot, SnapshotUse::Read).await?;
+            note_name_in(group, &mut found);
+            let old = present_volume_name(&found).to_owned();
             let (name, zone) = (if old.is_empty() { old } else { old + &suffix }, zone.clone());
             let request =
                 v1::RestoreSnapshotRequest { snapshot, zone, name, wait, ..Default::default() };
@@ -126,7 +128,10 @@ impl Admin {
         let mut restored = Vec::new();
         for request in requests {
             match self.restore(request).await {
-                Ok(volume) => restored.push(volume),
+                Ok(mut volume) => {
+                    note_name_in(group, &mut volume.snapshot);
+                    restored.push(volume);
+                }
                 Err(failure) => return Err(self.discard(restored, failure).await),
             }
         }
@@ -221,5 +226,13 @@ impl Admin {
             }
         }
         cause
+    }
+}
+
+/// A backup has the name that its volume had then, which another volume of the group may have now.
+fn note_name_in(group: Option<&v1::VolumeGroup>, snapshot: &mut v1::Snapshot) {
+    let mut members = group.into_iter().flat_map(|group| &group.volumes);
+    if let Some(member) = members.find(|member| member.id == snapshot.volume_id) {
+        note_rename(snapshot, &member.name);
     }
 }

@@ -23,6 +23,7 @@ mod layers;
 mod local_content;
 mod network_change;
 mod operations;
+mod rename;
 mod restore;
 mod retire;
 mod revert;

@@ -76,6 +76,7 @@ volume health db
 volume status db
 volume grow db +10GiB --wait
 volume modify db --iops 3000 --bandwidth 125MiB
+volume rename db db-old
 volume export db db.img.zst
 volume import db.img.zst --name db2
 volume recycle-bin 7d --zone a

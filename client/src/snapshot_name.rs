@@ -7,6 +7,8 @@
 //! - `latest` and times mean the newest snapshot of both kinds. A call that can use only one kind says so if the other
 //!   kind has a newer one.
 //! - A backup stays usable while its zone is down, with a warning, unless a wrong guess would destroy data.
+//! - Snapshots follow a renamed volume. Its former name still reads the backups of that time, with a warning, because
+//!   the repository knows no other name for them. It deletes none of them.
 //!
 //! The worker decides which of several volumes of one name a backup belongs to (`snapshot/src/names.rs`).
 
@@ -15,6 +17,7 @@ mod time;
 use ashlar_proto::reason::ErrorReason;
 use ashlar_proto::v1;
 use ashlar_types::layers::LOCAL_LABEL;
+use ashlar_types::project::project_of;
 
 /// What follows the `@` of a snapshot's name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,11 +120,47 @@ pub fn end_of_id(snapshot: &v1::Snapshot) -> &str {
 /// What users type for a snapshot: `VOLUME@NAME` if it has those names.
 #[must_use]
 pub fn short_name(snapshot: &v1::Snapshot) -> String {
-    match (snapshot.volume_name.as_str(), snapshot.name.as_str()) {
+    match (present_volume_name(snapshot), snapshot.name.as_str()) {
         ("", _) => snapshot.id.clone(),
         (volume, "") => format!("{volume}@{}", end_of_id(snapshot)),
         (volume, name) => format!("{volume}@{name}"),
     }
+}
+
+/// The name of a snapshot's volume: the present one, as far as that is known.
+#[must_use]
+pub fn present_volume_name(snapshot: &v1::Snapshot) -> &str {
+    match snapshot.volume_renamed_to.as_str() {
+        "" => &snapshot.volume_name,
+        present => present,
+    }
+}
+
+/// Whether a backup goes by this name of its volume. A volume takes no backup along into another project.
+#[must_use]
+pub fn follows_to(backup: &v1::Snapshot, present_name: &str) -> bool {
+    project_of(&backup.volume_name) == project_of(present_name)
+}
+
+/// Records in a backup the name that its volume has now, if the backup has followed it there.
+pub fn note_rename(backup: &mut v1::Snapshot, present_name: &str) {
+    if backup.volume_name != present_name && !backup.foreign && follows_to(backup, present_name) {
+        present_name.clone_into(&mut backup.volume_renamed_to);
+    }
+}
+
+/// Says so if `reference` has led to this backup by a name that its volume no longer has.
+#[must_use]
+pub fn by_former_name(reference: &str, backup: &v1::Snapshot) -> Option<String> {
+    let (volume, _) = reference.split_once('@')?;
+    let given = volume.split_once('/').map_or(volume, |(_zone, name)| name);
+    let present = &backup.volume_renamed_to;
+    (!present.is_empty() && given == backup.volume_name).then(|| {
+        format!(
+            "{reference} is a backup of the volume that is named {present} now; call it {}",
+            short_name(backup)
+        )
+    })
 }
 
 /// Whether a revert has saved this snapshot. Only its name tells that of an undo from below feature level 5.
@@ -239,9 +278,16 @@ pub async fn resolve<S: SnapshotSources>(
     purpose: SnapshotUse,
 ) -> Result<v1::Snapshot, S::Error> {
     let found = find(sources, name, purpose).await?;
-    match unsuitable(name, purpose, &found) {
-        Some((reason, why)) => Err(sources.refusal(reason, why)),
-        None => Ok(found),
+    if let Some((reason, why)) = unsuitable(name, purpose, &found) {
+        return Err(sources.refusal(reason, why));
+    }
+    match (by_former_name(name.text, &found), purpose) {
+        (Some(why), SnapshotUse::Delete | SnapshotUse::Purge) => {
+            Err(sources.refusal(ErrorReason::IncorrectState, why))
+        }
+        // A revert makes its own check of the volume, and refuses.
+        (Some(_), SnapshotUse::Revert) | (None, _) => Ok(found),
+        (Some(why), _) => Ok(warned(found, why)),
     }
 }
 

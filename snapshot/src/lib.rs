@@ -16,6 +16,7 @@ mod operations;
 mod overlay;
 mod progress;
 mod quota;
+mod renames;
 mod repository;
 mod restore;
 mod revert;

@@ -8,13 +8,13 @@ use crate::repository::{Repository, lock};
 use crate::worker::{ControlCalls, cells};
 use crate::{SnapshotError, SnapshotWorker};
 use ashlar_client::snapshot_name::{
-    LookupFault, SnapshotName, SnapshotSources, SnapshotUse, resolve,
+    LookupFault, SnapshotName, SnapshotSources, SnapshotUse, by_former_name, follows_to, resolve,
 };
 use ashlar_proto::reason::ErrorReason;
 use ashlar_proto::v1;
 use ashlar_types::VolumeId;
-use ashlar_types::project::project_of;
 use futures::future::join_all;
+use std::slice;
 
 /// A backup in the catalog of its volume.
 type FoundBackup = (VolumeId, CatalogEntry);
@@ -83,16 +83,6 @@ impl ControlCalls {
     /// Whether the region has a volume with this id or name; `None` if it does not answer.
     pub(crate) async fn has_volume(&self, volume: &str) -> Option<bool> {
         self.has_volume_that(volume, |_| true).await
-    }
-
-    /// The volume that has the name in `VOLUME@LABEL` now. `None` also if the reference has an id instead.
-    async fn living_volume(&self, reference: &str) -> Result<Option<v1::Volume>, SnapshotError> {
-        let Some(name) = named_volume(reference) else { return Ok(None) };
-        let request = v1::GetVolumeRequest { volume: name.to_owned(), ..Default::default() };
-        match self.impatient(true).call(&request).await {
-            Err(error) if error.reason() == ErrorReason::VolumeNotFound => Ok(None),
-            answer => Ok(answer?.volume),
-        }
     }
 
     async fn has_volume_that(
@@ -173,7 +163,10 @@ impl SnapshotWorker {
             entry.snapshot.warnings.extend(name.is_relative().then(|| unseen.to_owned()));
             return Ok((volume, entry));
         };
-        let living = control.living_volume(reference).await;
+        let living = match named_volume(reference) {
+            Some(name) => control.living_volume(name).await,
+            None => Ok(None),
+        };
         let found = self.find_backup(reference, living.as_ref().ok().and_then(Option::as_ref));
         let (volume, entry) = match (found.await, living) {
             (Err(error), Err(silent))
@@ -194,6 +187,10 @@ impl SnapshotWorker {
                     format!("local snapshots could not be searched for {reference} ({silent})");
                 entry.snapshot.warnings.push(unseen);
                 return Ok((volume, entry));
+            }
+            (Ok((volume, mut entry)), Ok(living)) if named_volume(reference).is_some() => {
+                control.note_renames(slice::from_mut(&mut entry.snapshot), living.as_ref()).await;
+                (volume, entry)
             }
             (Ok(found), _) => found,
         };
@@ -219,12 +216,10 @@ impl SnapshotWorker {
     ) -> Result<FoundBackup, SnapshotError> {
         let repository = self.repository().await?;
         let mut found = repository.candidates(reference).await?;
-        // An undeleted volume keeps the backups of its earlier names, but takes none along into another project.
+        // A volume keeps the backups of its earlier names.
         if let Some((living, (_, label))) = living.zip(reference.split_once('@')) {
             let mut own = repository.candidates(&format!("{}@{label}", living.id)).await?;
-            own.retain(|(_, entry)| {
-                project_of(&entry.snapshot.volume_name) == project_of(&living.name)
-            });
+            own.retain(|(_, entry)| follows_to(&entry.snapshot, &living.name));
             found.retain(|(volume, _)| own.iter().all(|(own, _)| own != volume));
             found.extend(own);
         }
@@ -269,6 +264,9 @@ impl SnapshotWorker {
     /// The backup to delete or change. A name never reaches what may be another zone's or installation's.
     pub(crate) async fn find_own(&self, reference: &str) -> Result<FoundBackup, SnapshotError> {
         let (volume, entry) = self.find_for(reference, SnapshotUse::BackupOnly).await?;
+        if let Some(why) = by_former_name(reference, &entry.snapshot) {
+            return Err(SnapshotError::Refused(ErrorReason::IncorrectState, why));
+        }
         if let Some((control, name)) = self.control.as_ref().zip(named_volume(reference)) {
             let request = v1::GetVolumeRequest { volume: name.to_owned(), ..Default::default() };
             match control.impatient(true).call(&request).await {

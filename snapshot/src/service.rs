@@ -241,9 +241,7 @@ pub(crate) fn validated() -> ProgressStream {
 
 impl UnaryCall for v1::ListSnapshotsRequest {
     async fn serve(self, worker: &Arc<SnapshotWorker>) -> Result<Self::Reply, SnapshotError> {
-        let mut page = worker.repository().await?.list(&self).await?;
-        page.snapshots.iter_mut().for_each(|snapshot| worker.mark_foreign(snapshot));
-        Ok(page)
+        worker.list_backups(&self).await
     }
 }
 

@@ -142,6 +142,7 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ("operation graph", "tests/tests/operations.rs"),
     ("operation cancel", "tests/tests/operations.rs"),
     ("operation redrive", "tests/tests/operations.rs"),
+    ("volume rename", "tests/tests/snapshots/renames.rs"),
     ("volume undelete", "tests/tests/operations.rs"),
     ("volume purge", "tests/tests/operations.rs"),
     ("volume recycle-bin", "tests/tests/operations.rs"),

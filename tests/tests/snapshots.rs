@@ -13,6 +13,7 @@ mod identity;
 mod interrupted;
 mod kinds;
 mod library;
+mod renames;
 mod reverts;
 mod s3;
 mod speed;

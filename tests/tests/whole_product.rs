@@ -64,7 +64,7 @@ const STEPS: &[Row] = &[
     ("verify", 2, snapshots::verify),
     ("restore", 3, snapshots::restore),
     ("revert", 3, reverts::revert),
-    ("rename by the recycle bin", 1, reverts::rename),
+    ("rename", 1, reverts::rename),
     ("slow the repository", 2, reverts::slow_repository),
     ("clone", 2, snapshots::clone),
     ("read a local snapshot", 2, kinds::read_local),

@@ -5,6 +5,7 @@ use ashlar_cli_base::completion;
 use ashlar_cli_base::connect::{self, block_on};
 use ashlar_cli_base::global::GlobalArgs;
 use ashlar_cli_base::render::{Renderer, Show, columns, counted};
+use ashlar_client::snapshot_name::present_volume_name;
 use ashlar_proto::v1;
 use serde::Serialize;
 
@@ -135,7 +136,7 @@ pub(crate) fn run(
             (options.zone, options.suffix, options.wait) = (meant()?, suffix.clone(), wait);
             let (group, restored) = block_on(admin.restore_group(&from, options))?;
             let volumes = restored.into_iter().map(|one| {
-                let old = one.snapshot.volume_name.clone();
+                let old = present_volume_name(&one.snapshot).to_owned();
                 restore::view(&control, one, if old.is_empty() { old } else { old + &suffix }, wait)
             });
             output.show(&RestoredGroupView { group, volumes: volumes.collect() })

@@ -348,6 +348,9 @@ async fn list_all(
         request.page_token = page.next_page_token;
     }
     damaged.iter().for_each(|why| failure::warn(&format!("the list is incomplete: {why}")));
+    if request.volume.is_empty() {
+        calls.note_renames(&mut snapshots).await;
+    }
     if !request.deleted {
         snapshots.extend(calls.glance(&request.volume).await);
     }

@@ -34,6 +34,7 @@ mod limits;
 mod locality;
 mod others;
 mod recycle_bin;
+mod rename;
 mod restore;
 mod revert;
 mod salvage;
@@ -133,6 +134,12 @@ pub(crate) enum VolumeCommand {
     Grow(grow::GrowArgs),
     /// Change the limits or the number of replicas of a volume, even while it is in use.
     Modify(limits::ModifyArgs),
+    /// Give a detached volume another name in its project. Its id stays.
+    ///
+    /// Its snapshots, clones, schedules and group follow it. Mounts at boot and other configurations that have the old
+    /// name do not.
+    #[command(alias = "mv")]
+    Rename(rename::RenameArgs),
     /// Delete a volume with all of its replicas and local snapshots. Its backups stay.
     #[command(aliases = ["rm", "remove"])]
     Delete(DeleteVolumeArgs),
@@ -226,6 +233,7 @@ pub(crate) fn run(
         VolumeCommand::Import(arguments) => transfer::import(&arguments, &zone, global, output),
         VolumeCommand::Grow(arguments) => grow::run(&zone, arguments, global, output),
         VolumeCommand::Modify(arguments) => limits::modify(&zone, arguments, output),
+        VolumeCommand::Rename(arguments) => rename::run(&zone, arguments, global, output),
         VolumeCommand::Delete(arguments) => delete(&zone, arguments, output),
         VolumeCommand::Undelete(arguments) => recycle_bin::undelete(&zone, arguments, output),
         VolumeCommand::Purge(arguments) => recycle_bin::purge(&zone, &arguments, output),

@@ -14,7 +14,9 @@ use std::path::Path;
 
 const FILE: &str = "encrypted";
 
-pub(super) fn is_expected(folder: &Path) -> bool {
+/// Whether attachments in this folder insist on encryption.
+#[must_use]
+pub fn is_expected(folder: &Path) -> bool {
     folder.join(FILE).exists()
 }
 

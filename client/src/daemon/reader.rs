@@ -47,10 +47,15 @@ pub(super) async fn attach(
         Some((pin, id, name)) => {
             control.snapshot = Some(pin);
             let asked = control.attach_snapshot(&id, &config.client_name, within).await;
-            asked.map(|Attached { map, token }| Attached { map: VolumeMap { name, ..map }, token })
+            asked.map(|attached| under_name(attached, name))
         }
         None if names_snapshot(&config.volume) => {
             control.attach_snapshot(&config.volume, &config.client_name, within).await
+        }
+        // Programs still have the file open, and another volume may have got its name meanwhile.
+        None if let Some((attached, map)) = known.as_ref().filter(|_| config.resume) => {
+            let asked = control.attach_reader(&attached.id(), &config.client_name, within).await;
+            asked.map(|attached| under_name(attached, map.name.clone()))
         }
         None => control.attach_reader(&config.volume, &config.client_name, within).await,
     };
@@ -77,4 +82,9 @@ pub(super) async fn attach(
     kept.attached = Some(attachment.clone());
     state.save(&kept)?;
     Ok((attachment, map))
+}
+
+/// Commands find an attachment by the name under which it began.
+fn under_name(Attached { map, token }: Attached, name: String) -> Attached {
+    Attached { map: VolumeMap { name, ..map }, token }
 }

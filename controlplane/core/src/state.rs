@@ -47,6 +47,7 @@ pub(crate) mod records;
 pub mod recycle_bin;
 mod regional;
 pub mod removal;
+pub mod rename;
 pub mod replaced;
 pub mod repository;
 pub mod rescue;

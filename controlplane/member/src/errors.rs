@@ -9,6 +9,7 @@ use ashlar_controlplane_core::state::grow::GrowthRefusal;
 use ashlar_controlplane_core::state::layers::LayerRefusal;
 use ashlar_controlplane_core::state::operation::OperationRefusal;
 use ashlar_controlplane_core::state::removal::RemovalObstacle;
+use ashlar_controlplane_core::state::rename::RenameRefusal;
 use ashlar_controlplane_core::state::restore::RestoreRefusal;
 use ashlar_controlplane_core::state::salvage::SalvageRefusal;
 use ashlar_env::rng::{Rng, SeededRng};
@@ -307,6 +308,7 @@ pub(crate) fn refusal(refusal: &CommandRefusal, volume: Option<VolumeId>) -> Api
         | CommandRefusal::Restore(RestoreRefusal::Finished)
         | CommandRefusal::Group { .. }
         | CommandRefusal::Cells(_) => ApiError::new(Reason::IncorrectState, text),
+        CommandRefusal::Rename(refusal) => not_renamed(refusal, text),
         CommandRefusal::Layers(refusal) => of_layers(refusal, text),
         CommandRefusal::Restore(_) => ErrorReason::VolumeRestoring.error(text),
         CommandRefusal::Operation(refusal) => operation_reason(*refusal).error(text),
@@ -370,6 +372,14 @@ fn restored_node(text: String, recorded_start: u64) -> ApiError {
 pub(crate) fn wrong_cell(cell: ZoneId) -> ApiError {
     let error = ErrorReason::WrongCell.error(CommandRefusal::WrongCell(cell).to_string());
     error.with("cell", cell.to_string()).retry_after(Duration::from_millis(500))
+}
+
+fn not_renamed(refusal: &RenameRefusal, text: String) -> ApiError {
+    match refusal {
+        RenameRefusal::OtherProject { .. } => api_error::invalid("name", text),
+        RenameRefusal::Restoring => ErrorReason::VolumeRestoring.error(text),
+        RenameRefusal::Reverting(_) => ErrorReason::IncorrectState.error(text),
+    }
 }
 
 fn of_layers(refusal: &LayerRefusal, text: String) -> ApiError {

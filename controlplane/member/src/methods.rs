@@ -414,6 +414,11 @@ calls! {
             class: Change, cost: 1, permission: Provision,
             revision_field: revision,
         }
+        rename_volume: RenameVolume(request: RenameVolumeRequest) -> RenameVolumeResponse {
+            kind: CallKind::Change(&request.client_token), token_number: 58,
+            target: TargetZone::Volume { name: &request.volume, irreversible: !request.dry_run },
+            class: Change, cost: 1, permission: Provision, revision_field: revision,
+        }
         adopt_volumes: AdoptVolumes(request: AdoptVolumesRequest) -> AdoptVolumesResponse {
             kind: CallKind::Change(&request.client_token),
             target: TargetZone::NamedZone(&request.zone),

@@ -34,6 +34,7 @@ mod reads;
 mod recycle_bin;
 mod remirror;
 mod removal;
+mod rename;
 mod rescue;
 mod restore;
 mod salvage;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ashlar_admin::Failure;
+use ashlar_admin::{Failure, FailureKind};
 use ashlar_client::daemon::DaemonStatus;
 use ashlar_client::snapshot_reader::names_snapshot;
 use ashlar_proto::reason::Reason;
@@ -26,7 +26,7 @@ impl Host {
     /// failure, and `fenced` makes the failure from the cause.
     ///
     /// # Errors
-    /// If the attachment is fenced, or its zone does not know the volume.
+    /// If the attachment is fenced, or its zone does not know the volume, or not by that name.
     pub fn check_is_current(
         &self,
         what: &str,
@@ -41,6 +41,16 @@ impl Host {
         match look_up(self, what, &status.volume) {
             Ok(found) if is_overtaken(&found) => {
                 Err(fenced("another client has taken over the volume, or it was detached"))
+            }
+            // Only a reader outlives a rename. The name that has led here may be another volume's now.
+            Ok(found) if status.generation == 0 && found.name != status.name => {
+                Err(Failure::new(FailureKind::Conflict, what)
+                    .with_reason("ALREADY_ATTACHED")
+                    .because(format!(
+                        "the volume that this host reads as {} has been renamed to {}",
+                        status.name, found.name
+                    ))
+                    .try_next(format!("unmount or detach {}, then repeat this command", status.name)))
             }
             // Only the daemon can tell a deletion from a rescue, after which its pending writes must not be given up.
             Err(failure) if failure.has_reason(Reason::VolumeNotFound) => Err(failure

@@ -41,6 +41,7 @@ const LATER: &[(&str, Option<&str>)] = &[
     ("PublishVolume", None),
     ("RecordTrust", None),
     ("ReleasePoison", None),
+    ("RenameVolume", None),
     ("ReportHost", None),
     ("ResumeZone", None),
     ("RevertVolume", None),

@@ -3,7 +3,7 @@
 use super::Repository;
 use super::catalog::{CatalogEntry, not_found};
 use crate::SnapshotError;
-use ashlar_client::snapshot_name::SnapshotName;
+use ashlar_client::snapshot_name::{SnapshotName, follows_to};
 use ashlar_proto::reason::ErrorReason;
 use ashlar_proto::v1;
 use ashlar_types::VolumeId;
@@ -149,15 +149,23 @@ impl Repository {
         }
     }
 
+    /// A page of snapshots. `named` is the volume that has the request's name now, if that is known.
     pub(crate) async fn list(
         &self,
         request: &v1::ListSnapshotsRequest,
+        named: Option<&v1::Volume>,
     ) -> Result<v1::ListSnapshotsResponse, SnapshotError> {
         if !request.page_token.is_empty() && request.page_token.parse::<VolumeId>().is_err() {
             return Err(SnapshotError::invalid("page_token is not from an earlier answer"));
         }
         self.id().await?;
         let mut volumes = self.volumes(&request.volume).await?;
+        if let Some(id) = named.and_then(|named| named.id.parse().ok())
+            && !volumes.contains(&id)
+        {
+            volumes.push(id);
+            volumes.sort_by_cached_key(VolumeId::to_string);
+        }
         volumes.retain(|volume| volume.to_string() > request.page_token);
         let mut left = volumes.len();
         let read = |volume| async move { (volume, self.catalog(volume).await) };
@@ -169,8 +177,13 @@ impl Repository {
         {
             match catalog {
                 Ok(catalog) => {
-                    let entries = catalog.into_snapshots().filter(|e| {
-                        e.is_live() != request.deleted && was_named(e, &request.volume)
+                    let entries = catalog.into_snapshots().filter(|entry| {
+                        let is_of_named = named.is_some_and(|named| {
+                            named.id == entry.snapshot.volume_id
+                                && follows_to(&entry.snapshot, &named.name)
+                        });
+                        entry.is_live() != request.deleted
+                            && (is_of_named || was_named(entry, &request.volume))
                     });
                     page.snapshots.extend(entries.map(|entry| entry.snapshot));
                 }
@@ -184,7 +197,7 @@ impl Repository {
     }
 }
 
-/// A volume that is undeleted under another name has snapshots of both names.
+/// A volume that was renamed, or undeleted under another name, has snapshots of both names.
 fn was_named(entry: &CatalogEntry, reference: &str) -> bool {
     let name = reference.split_once('/').map_or(reference, |(_zone, name)| name);
     name.is_empty() || name.parse::<VolumeId>().is_ok() || entry.snapshot.volume_name == name

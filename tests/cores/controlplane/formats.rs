@@ -659,6 +659,16 @@ fn runs_of_local_schedules_keep_their_bytes() {
 }
 
 #[test]
+fn a_rename_keeps_its_bytes() {
+    let rename = ZoneAction::RenameVolume { token: None, volume: volume_id(1), name: "n".into() };
+    holds(
+        "210009000000000000004400610000000000000001000000000000000000000000000000010000006e",
+        33,
+        rename,
+    );
+}
+
+#[test]
 fn the_commands_of_small_clusters_keep_their_bytes() {
     let place = StoreLocation { node: NodeId(3), store: StoreId(4) };
     holds(

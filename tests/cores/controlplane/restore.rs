@@ -142,3 +142,10 @@ fn a_volume_is_on_its_last_replica_once_a_chunk_has_one_in_sync() {
     });
     assert_eq!(found, [false, true]);
 }
+
+#[test]
+fn a_volume_keeps_its_name_while_it_is_restored() {
+    let rename = ZoneAction::RenameVolume { token: None, volume: volume_id(1), name: "w".into() };
+    let refusal = restoring().apply(rename).answer.unwrap_err();
+    assert!(refusal.to_string().contains("is being restored"), "{refusal}");
+}

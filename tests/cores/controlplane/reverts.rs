@@ -300,3 +300,12 @@ fn a_revert_deletes_an_older_undo_only_once_it_may_write() {
     zone.step(RevertChange::of(RevertEvent::Attach, operation)).unwrap();
     assert_eq!(zone.listed(), [5, 10, 12, 14]);
 }
+
+#[test]
+fn a_volume_keeps_its_name_while_it_is_reverted() {
+    let mut zone = RevertedZone::new();
+    zone.begin(1);
+    let rename = ZoneAction::RenameVolume { token: None, volume: volume_id(1), name: "w".into() };
+    let refusal = zone.0.apply(rename).answer.unwrap_err();
+    assert!(matches!(refusal, CommandRefusal::Rename(_)), "{refusal}");
+}

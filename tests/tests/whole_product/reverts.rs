@@ -92,8 +92,8 @@ pub(super) fn slow_repository(world: &mut World) -> Option<()> {
     Some(())
 }
 
-/// A volume comes back from the recycle bin under a new name, because another volume has taken its old one. A revert
-/// by the old name then changes neither.
+/// A volume comes back from the recycle bin under a new name, because another volume has taken its old one, and is then
+/// renamed. A revert by the old name changes neither.
 pub(super) fn rename(world: &mut World) -> Option<()> {
     let (snapshot, _, index) = pick_backup(world)?;
     let label = text(&world.must(&format!("snapshot show {snapshot}"))["name"]);
@@ -107,9 +107,10 @@ pub(super) fn rename(world: &mut World) -> Option<()> {
     let empty = Image { size: 1 << 20, ..Image::default() };
     volumes::add(world, &format!("volume create {old} --size 1MiB --wait"), &old, empty, false);
     world.must_unless(
-        &format!("volume undelete {id} --name {new}"),
+        &format!("volume undelete {id} --name {new}-back"),
         &["VOLUME_NOT_FOUND", "not in the recycle bin"],
     );
+    world.must(&format!("volume rename {id} {new}"));
     (world.volumes[index].name, world.volumes[index].state) = (new, State::Live);
     let reverted = world.must_unless(
         &format!("volume revert {old}@{label}"),

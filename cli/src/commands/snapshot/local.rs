@@ -28,6 +28,17 @@ impl SnapshotCalls {
             Vec::new()
         })
     }
+
+    /// Gives the backups of all volumes the names by which commands find them now.
+    pub(super) async fn note_renames(&self, backups: &mut [v1::Snapshot]) {
+        if let Ok(admin) = self.admin()
+            && !backups.is_empty()
+            && let Err(failure) = admin.timeout(GLANCE_WITHIN).note_renames(backups).await
+        {
+            let cause = failure.summary();
+            internal::warn(&format!("backups have the names that their volumes had then: {cause}"));
+        }
+    }
 }
 
 /// Takes a snapshot into the repository, or a local one if that is asked for or the members have no repository.

@@ -12,6 +12,9 @@ pub(crate) struct SnapshotView {
     name: String,
     volume_id: String,
     volume_name: String,
+    /// The name that a backup's volume has got since.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    volume_renamed_to: String,
     pub(super) taken_unix_millis: u64,
     size_bytes: u64,
     changed_bytes: u64,
@@ -78,6 +81,7 @@ impl From<v1::Snapshot> for SnapshotView {
             name: snapshot.name,
             volume_id: snapshot.volume_id,
             volume_name: snapshot.volume_name,
+            volume_renamed_to: snapshot.volume_renamed_to,
             taken_unix_millis: snapshot.taken_unix_millis,
             size_bytes: snapshot.size_bytes,
             changed_bytes: snapshot.changed_bytes,
@@ -100,7 +104,11 @@ impl SnapshotView {
     /// What users type for it.
     pub(crate) fn reference(&self) -> String {
         let tag = self.id.rsplit(if self.local { '@' } else { '-' }).next().unwrap_or_default();
-        match (self.volume_name.as_str(), self.name.as_str()) {
+        let volume = match self.volume_renamed_to.as_str() {
+            "" => &self.volume_name,
+            present => present,
+        };
+        match (volume, self.name.as_str()) {
             ("", _) => self.id.clone(),
             (volume, "") => format!("{volume}@{tag}"),
             (volume, name) => format!("{volume}@{name}"),
@@ -154,6 +162,7 @@ impl Show for SnapshotView {
             ("id", self.id.clone()),
             ("name", self.name.clone()),
             ("volume", format!("{} {}", self.volume_id, self.volume_name)),
+            ("renamed to", self.volume_renamed_to.clone()),
             ("taken", date(self.taken_unix_millis)),
             ("state", self.state()),
             ("size", size::show(self.size_bytes)),

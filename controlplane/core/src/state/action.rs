@@ -438,6 +438,18 @@ commands! { |action, state, changed, outcomes, note|
     version: 32, level: 5, token: Untracked, reserves: Nothing, in_rescue: Dropped, quota: FREE,
     apply: { state.record_host(host, forgotten, changed); DONE };
 
+    /// Gives a detached volume another name in its project: see [`crate::state::rename`].
+    68 => RenameVolume {
+        /// Protection against repetition.
+        token: Option<TokenUse>,
+        /// The volume.
+        volume: VolumeId,
+        /// Its name from now on.
+        name: String,
+    }
+    version: 33, level: 5, token: Normal(token), reserves: Nothing, in_rescue: Dropped, quota: FREE,
+    apply: state.rename(*volume, name, changed);
+
     /// Every primary of the new chunks serves: clients learn the new size.
     17 => FinishGrowth {
         /// The volumes, each with the size that was judged.

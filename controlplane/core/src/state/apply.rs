@@ -13,6 +13,7 @@ use crate::state::layers::{LayerRecord, LayerRefusal};
 use crate::state::operation::OperationRefusal;
 use crate::state::recycle_bin::RecycledRecord;
 use crate::state::removal::RemovalObstacle;
+use crate::state::rename::RenameRefusal;
 use crate::state::rescue::descriptor::FollowedRecord;
 use crate::state::restore::RestoreRefusal;
 use crate::state::salvage::SalvageRefusal;
@@ -189,6 +190,9 @@ pub enum CommandRefusal {
     /// Its layers do not allow this.
     #[error(transparent)]
     Layers(#[from] LayerRefusal),
+    /// The volume cannot get that name.
+    #[error(transparent)]
+    Rename(#[from] RenameRefusal),
     /// The volume's restore does not allow this.
     #[error(transparent)]
     Restore(RestoreRefusal),

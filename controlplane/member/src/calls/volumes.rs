@@ -16,6 +16,7 @@ pub(crate) mod parameters;
 pub(crate) mod publication;
 pub(crate) mod readers;
 pub(crate) mod recycle_bin;
+pub(crate) mod rename;
 pub(crate) mod restore;
 pub(crate) mod salvage;
 pub(crate) mod standby;

@@ -37,6 +37,7 @@ pub(super) fn apply(
         | ZoneAction::DeleteVolume { volume, .. }
         | ZoneAction::RecycleVolume { volume, .. }
         | ZoneAction::ModifyVolume { volume, .. }
+        | ZoneAction::RenameVolume { volume, .. }
         | ZoneAction::ChangeKey { volume: Some(volume), .. }
         | ZoneAction::Salvage { volume, .. } => (None, state.volume(*volume).cloned()),
         _ => (None, None),
@@ -121,16 +122,11 @@ fn of_volume(action: &ZoneAction, before: &VolumeRecord, state: &ZoneState) -> O
             change.copies.map(|_| (Kind::VolumeCopies, text))?
         }
         ZoneAction::ModifyVolume { .. } => {
-            let limits = state.volume_limits(before.id)?;
-            let shown =
-                |limit, words: String| if limit == 0 { "unlimited".to_owned() } else { words };
-            let iops = shown(limits.iops, limits.iops.to_string());
-            let bandwidth =
-                shown(limits.bytes_per_second, format!("{}/s", ByteSize(limits.bytes_per_second)));
-            (
-                Kind::VolumeLimits,
-                format!("{name} has new limits: IOPS {iops}, bandwidth {bandwidth}"),
-            )
+            let limits = limits_in_words(before, state)?;
+            (Kind::VolumeLimits, format!("{name} has new limits: {limits}"))
+        }
+        ZoneAction::RenameVolume { name: new, .. } => {
+            (Kind::VolumeRenamed, format!("{name} was renamed to {new}"))
         }
         ZoneAction::ChangeKey { change, .. } => {
             (Kind::VolumeKey, format!("{name} now needs the master key {}", change.master_key))
@@ -151,6 +147,15 @@ fn of_volume(action: &ZoneAction, before: &VolumeRecord, state: &ZoneState) -> O
         is_routine: kind != Kind::Salvaged,
         ..event(kind, text)
     })
+}
+
+fn limits_in_words(volume: &VolumeRecord, state: &ZoneState) -> Option<String> {
+    let limits = state.volume_limits(volume.id)?;
+    let shown = |limit, words: String| if limit == 0 { "unlimited".to_owned() } else { words };
+    let iops = shown(limits.iops, limits.iops.to_string());
+    let bandwidth =
+        shown(limits.bytes_per_second, format!("{}/s", ByteSize(limits.bytes_per_second)));
+    Some(format!("IOPS {iops}, bandwidth {bandwidth}"))
 }
 
 fn of_zone(

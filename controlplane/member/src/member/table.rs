@@ -44,6 +44,7 @@ use crate::calls::volumes::grow::grow_volume;
 use crate::calls::volumes::master_keys::{claim_master_key, rewrap_volume_key};
 use crate::calls::volumes::publication::publish_volume;
 use crate::calls::volumes::recycle_bin::{list_deleted_volumes, set_recycle_bin, undelete_volume};
+use crate::calls::volumes::rename::rename_volume;
 use crate::calls::volumes::restore::report_restore;
 use crate::calls::volumes::salvage::{acknowledge_risk, salvage_volume};
 use crate::calls::volumes::volume_limits::modify_volume;
@@ -143,6 +144,7 @@ routes! {
     UndeleteVolume => undelete_volume(
         &member.zone, &member.leading.capacity_watch, now, request
     ),
+    RenameVolume => rename_volume(&member.zone, now, request),
     AdoptVolumes => adopt_volumes(&member.zone, now, request),
     ReportRestore => report_restore(&mut member.zone, request),
     ReportStandby => member.leading.standbys.report_standby(&member.zone, now, request),

@@ -14,7 +14,7 @@ fn scheduled(keep: u32) -> v1::CreateSnapshotRequest {
 
 impl World {
     async fn listed(&self) -> Vec<v1::Snapshot> {
-        self.other().list(&Default::default()).await.unwrap().snapshots
+        self.other().list(&Default::default(), None).await.unwrap().snapshots
     }
 
     /// The pack of a segment that a snapshot has first.
@@ -156,7 +156,7 @@ async fn a_killed_upload_continues_from_its_checkpoint_which_nobody_sees() {
     world.volumes.stall(Some(40_000));
     assert!(timeout(Duration::from_secs(100), world.run(&request, "op", false)).await.is_err());
     let deleted = v1::ListSnapshotsRequest { deleted: true, ..Default::default() };
-    assert_eq!(world.repository.list(&deleted).await.unwrap().snapshots, []);
+    assert_eq!(world.repository.list(&deleted, None).await.unwrap().snapshots, []);
     world.repository.change(volume(0), |catalog| catalog.attempts.clear()).await.unwrap();
     world.repository.collect(volume(0), crate::unix_millis()).await.unwrap();
     world.volumes.stall(None);
@@ -224,7 +224,7 @@ async fn damage_in_one_repository_marks_nothing_in_its_copy_and_going_back_in_ti
             Err(_) => world.store.inner.delete(&path).await.unwrap(),
         }
     }
-    assert_eq!(world.repository.list(&Default::default()).await.unwrap().snapshots, [first]);
+    assert_eq!(world.repository.list(&Default::default(), None).await.unwrap().snapshots, [first]);
 }
 
 /// An operator salvages the volume while its cut waits for replicas.

@@ -77,6 +77,22 @@ fn the_holder_and_the_bin_follow_the_newest_descriptor() {
 }
 
 #[test]
+fn a_rename_returns_from_the_nodes_and_none_is_made_before_they_have_reported() {
+    let rename = |name: &str| ZoneAction::RenameVolume {
+        token: None,
+        volume: volume_id(1),
+        name: name.into(),
+    };
+    let mut rescued =
+        Rescued::at(5, nothing, |zone| drop(zone.apply(rename("new")).answer.unwrap()));
+    let refusal = rescued.zone.apply(rename("early")).answer.unwrap_err();
+    assert!(refusal.to_string().contains("waiting for replica reports"), "{refusal}");
+    rescued.hear_all();
+    assert_eq!(rescued.zone.volume().name, "new");
+    assert!(rescued.zone.state.find_volume("v").is_none());
+}
+
+#[test]
 fn what_an_operator_changes_after_the_rescue_stays() {
     let mut rescued = Rescued::at(4, nothing, recycle);
     rescued.follow();
