@@ -70,6 +70,8 @@ stage() (
   install -D -m 644 needrestart.conf "$root/etc/needrestart/conf.d/ashlar.conf"
   # No link into /usr: libvirt's AppArmor profile lets it run hooks only from this folder.
   install -D libvirt-hook "$root/etc/libvirt/hooks/qemu.d/ashlar"
+  install -D -m 644 -t "$root/usr/share/perl5/PVE/Storage/Custom" proxmox/PVE/Storage/Custom/*.pm
+  install -D -m 644 -t "$root/usr/share/perl5/PVE/Storage/Custom/Ashlar" proxmox/PVE/Storage/Custom/Ashlar/*.pm
   install -D -m 644 -t "$root/usr/lib/systemd/system" units/*
   install -D -m 644 -t "$root/usr/share/ashlar" ../monitor/alerts.yml ../monitor/dashboard.json prometheus.yml
   install -D -m 644 -t "$root/usr/share/ashlar/proto/ashlar/v1" ../proto/ashlar/v1/*.proto

@@ -53,6 +53,7 @@ mod outages;
 mod overcommit;
 mod pauses;
 mod poison;
+mod proxmox;
 mod readers;
 mod real_sizes;
 mod recorded;
