@@ -151,6 +151,29 @@ fn a_disk_that_its_guest_only_reads_follows_a_migration() {
 }
 
 #[test]
+fn an_idle_guest_keeps_its_disk_whenever_its_source_detaches() {
+    let Some(cluster) = zone() else { return };
+    let [one, two] = ProxmoxHost::pair(&cluster, json!({}));
+    let disk = &one.allocate(100, 8_192);
+    let activation = &json!([disk]);
+    // The source never detaches, and the guest is backed up and then returns.
+    drop(one.start(disk));
+    let arrived = two.receive(disk, &one, true);
+    two.own(disk);
+    two.call("activate_volume", activation);
+    let returned = one.receive(disk, &two, true);
+    assert!(arrived.write(1) && returned.write(2));
+    two.stop(disk, arrived);
+
+    // The source detaches, and is asked for the disk before the target has noticed that.
+    let arrived = two.receive(disk, &one, true);
+    one.stop(disk, returned);
+    one.refuses("activate_volume", activation, "no guest on this host has that disk");
+    assert!(arrived.write(3));
+    two.stop(disk, arrived);
+}
+
+#[test]
 fn the_name_of_a_snapshot_is_used_again_although_another_host_has_kept_it_mapped() {
     let Some(cluster) = zone() else { return };
     let [one, two] = ProxmoxHost::pair(&cluster, json!({}));

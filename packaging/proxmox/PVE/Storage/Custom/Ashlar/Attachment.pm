@@ -22,6 +22,8 @@ our $LOCAL_GUESTS = '/etc/pve/local';
 
 # A living attach daemon contacts the control plane at least every five seconds.
 my $DEAD_AFTER_SECONDS = 15;
+# A standby that has a guest takes over within this time after its source has left.
+my $ARRIVES_WITHIN_SECONDS = 15;
 # The kernel and udev may keep a file open for a moment after its last user has ended.
 my $CLOSES_WITHIN_SECONDS = 5;
 my $POLL_SECONDS = 0.25;
@@ -102,42 +104,72 @@ sub detach_idle_snapshots {
     return;
 }
 
-# Returns the failure, if there is one.
-sub _try_attach {
+sub _attach_command {
     my ($disk, $volume, @options) = @_;
 
-    my @command = ('attach', $volume, @options, $disk->{is_encrypted} ? '--encrypted' : ());
-    my (undef, $failure) = try_change(@command);
-    return $failure if !$failure || $failure->{reason} eq 'VOLUME_IN_USE' && $volume !~ /@/;
-    return $failure if $failure->{exit_code} != $CONFLICT && $failure->{exit_code} != $NOT_FOUND;
+    return ('attach', $volume, @options, $disk->{is_encrypted} ? '--encrypted' : ());
+}
 
-    # What this host has left under that name may be in the way: an attachment that is fenced, the standby of a migration
-    # that has failed, or the reader of a snapshot that was deleted.
-    detach($volume);
-    return (try_change(@command))[1];
+# Whether an attach may have failed because of what this host has left under that name: an attachment that is fenced,
+# the standby of a migration that has failed, or the reader of a snapshot that was deleted.
+sub _may_be_leftover {
+    my ($failure) = @_;
+
+    return $failure->{exit_code} == $CONFLICT || $failure->{exit_code} == $NOT_FOUND;
 }
 
 # Snapshots, and with them templates, can be read on all hosts at once.
 sub attach_snapshot {
     my ($disk, $snapshot) = @_;
 
-    my $failure = _try_attach($disk, $snapshot, '--read-only');
-    die $failure->{message} if $failure;
+    my @command = _attach_command($disk, $snapshot, '--read-only');
+    my $failure = (try_change(@command))[1] // return;
+    die $failure->{message} if !_may_be_leftover($failure);
+    detach($snapshot);
+    change(@command);
     return;
+}
+
+# A standby reads beside the source of a live migration, and takes the volume over with the guest's first write.
+sub _stand_by {
+    my ($disk) = @_;
+
+    my @command = _attach_command($disk, $disk->{volume}, '--standby');
+    my ($attached, $failure) = try_change(@command);
+    die $failure->{message} if $failure && !_may_be_leftover($failure);
+    return if $attached && $attached->{standby};
+
+    # If the guest has left this host without a detach, its next write on the source would fence that old attachment.
+    detach($disk->{volume});
+    change(@command);
+    return;
+}
+
+# Whether this host has a working attachment already. That needs no control plane.
+sub _is_attached_here {
+    my ($disk) = @_;
+
+    return 0 if !-e file_of($disk->{volume});
+    my @command = _attach_command($disk, $disk->{volume});
+    my $failure = (try_change(@command))[1] // return 1;
+    die $failure->{message} if !_may_be_leftover($failure);
+    return 0 if eval { detach($disk->{volume}); 1 };
+
+    # The attachment is in use. A guest that has written nothing since it arrived may still run on its standby.
+    my $refusal = $@;
+    die $refusal if !_has_local_guest_with($disk->{volid});
+    change(@command, '--standby');
+    return 1;
 }
 
 sub attach {
     my ($disk) = @_;
 
-    # Proxmox sets this variable while it starts the target of a live migration. A standby reads beside the source, and
-    # takes the volume over with the guest's first write.
-    my @options = $ENV{PVE_MIGRATED_FROM} ? ('--standby') : ();
-    my $failure = _try_attach($disk, $disk->{volume}, @options);
-    if ($failure && $failure->{reason} eq 'VOLUME_IN_USE') {
-        _end_on_other_host($disk);
-        $failure = _try_attach($disk, $disk->{volume}, @options);
-    }
-    die $failure->{message} if $failure;
+    # Proxmox sets this variable while it starts the target of a live migration.
+    return _stand_by($disk) if $ENV{PVE_MIGRATED_FROM};
+    return if _is_attached_here($disk);
+    detach_everywhere($disk);
+    change(_attach_command($disk, $disk->{volume}));
     return;
 }
 
@@ -150,10 +182,17 @@ sub detach_everywhere {
     return;
 }
 
+# At the end of a migration, the volume of a running guest is free for a moment, until its standby has taken over.
 sub _attachment_of {
     my ($disk) = @_;
 
-    return change('volume', 'show', $disk->{volume})->{attachment};
+    my $deadline = _now() + $ARRIVES_WITHIN_SECONDS;
+    my $volume = change('volume', 'show', $disk->{volume});
+    while (!$volume->{attachment} && $volume->{standby_attachments} && _now() < $deadline) {
+        sleep $POLL_SECONDS;
+        $volume = change('volume', 'show', $disk->{volume});
+    }
+    return $volume->{attachment};
 }
 
 # The number in a disk's name proves nothing, because any guest may use the disk of any other.
