@@ -4,7 +4,7 @@ mod snapshots;
 
 use crate::connect::{client_token, ensure_token};
 use crate::{Admin, ErrorReason, Failure, FailureKind, RestoredVolume, failure, v1};
-use ashlar_client::snapshot_name::{SnapshotUse, note_rename, present_volume_name};
+use ashlar_client::snapshot_name::{SnapshotUse, present_volume_name};
 
 /// Options of [`Admin::restore_group`].
 #[derive(Debug, Clone, Default)]
@@ -107,8 +107,10 @@ impl Admin {
             None => None,
         };
         let group = group.as_ref();
-        let first = self.resolve_group_snapshot(what, from, group).await?;
-        let name = format!("{}{suffix}", group.map_or(&first.volume_name, |group| &group.name));
+        let mut first = self.resolve_group_snapshot(what, from, group).await?;
+        self.note_rename(&mut first).await;
+        let name =
+            format!("{}{suffix}", group.map_or(present_volume_name(&first), |group| &group.name));
         if name.is_empty() || self.find_group(&zone, &name).await?.is_some() {
             return Err(Failure::new(FailureKind::Conflict, what)
                 .because(format!("the name {name:?} is not free for the new group"))
@@ -117,19 +119,19 @@ impl Admin {
         let mut requests = Vec::new();
         for snapshot in if first.group.is_empty() { vec![first.id] } else { first.group } {
             let mut found = self.resolve_snapshot(what, &snapshot, SnapshotUse::Read).await?;
-            note_name_in(group, &mut found);
+            self.note_rename(&mut found).await;
             let old = present_volume_name(&found).to_owned();
             let (name, zone) = (if old.is_empty() { old } else { old + &suffix }, zone.clone());
             let request =
                 v1::RestoreSnapshotRequest { snapshot, zone, name, wait, ..Default::default() };
             self.restore(v1::RestoreSnapshotRequest { dry_run: true, ..request.clone() }).await?;
-            requests.push(request);
+            requests.push((request, found.volume_renamed_to));
         }
         let mut restored = Vec::new();
-        for request in requests {
+        for (request, renamed_to) in requests {
             match self.restore(request).await {
                 Ok(mut volume) => {
-                    note_name_in(group, &mut volume.snapshot);
+                    volume.snapshot.volume_renamed_to = renamed_to;
                     restored.push(volume);
                 }
                 Err(failure) => return Err(self.discard(restored, failure).await),
@@ -226,13 +228,5 @@ impl Admin {
             }
         }
         cause
-    }
-}
-
-/// A backup has the name that its volume had then, which another volume of the group may have now.
-fn note_name_in(group: Option<&v1::VolumeGroup>, snapshot: &mut v1::Snapshot) {
-    let mut members = group.into_iter().flat_map(|group| &group.volumes);
-    if let Some(member) = members.find(|member| member.id == snapshot.volume_id) {
-        note_rename(snapshot, &member.name);
     }
 }

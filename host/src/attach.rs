@@ -276,8 +276,9 @@ pub(crate) fn find_or_start(
                 .ok_or_else(|| unless_still_starting(failure, &arguments.volume, &folder))?,
         },
     };
+    let what = format!("attach volume {}", arguments.volume);
+    outdated::check_not_renamed(host, &what, &found.status)?;
     if arguments.encrypted && !daemon::encrypted::is_encrypting(&folder) {
-        let what = format!("attach volume {}", arguments.volume);
         return Err(connect::from_control(&what, &not_encrypted()));
     }
     Ok(FoundAttachment { report: found, is_new: false })

@@ -76,7 +76,11 @@ impl Host {
             }
             Some(folder) => {
                 let unit = attach::scope::restarting_unit(&folder);
+                let is_reader = daemon::status(&folder).is_ok_and(|it| it.generation == 0);
                 let ended = self.detach(volume, force)?;
+                if force && is_reader {
+                    warn_of_writer(self, &what, volume);
+                }
                 if let Some(unit) = unit {
                     attach::scope::stop_unit(&what, &unit)?;
                     // The unit restarts its daemon after a second, which may have passed.
@@ -108,6 +112,19 @@ impl Host {
             }
             None => check_detached(self, &what, volume).map(|()| None),
         }
+    }
+}
+
+/// A forced detach that has found a reader on this host ends only that, although its user may have meant the writer.
+fn warn_of_writer(host: &Host, what: &str, volume: &str) {
+    if !names_snapshot(volume)
+        && let Ok(v1::Volume { attachment: Some(writer), .. }) =
+            attach::outdated::look_up(host, what, volume)
+    {
+        ashlar_admin::internal::warn(&format!(
+            "only this host's reader has ended, and {volume} is still attached to {}; to fence that client, repeat this command",
+            writer.client_name
+        ));
     }
 }
 

@@ -75,7 +75,7 @@ pub(crate) async fn fetch(
 }
 
 /// The same from what the zone's workers last saved.
-async fn saved(
+pub(crate) async fn saved(
     repository: &Repository,
     control: Option<&ControlCalls>,
     volumes: &[String],

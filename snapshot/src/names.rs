@@ -8,7 +8,8 @@ use crate::repository::{Repository, lock};
 use crate::worker::{ControlCalls, cells};
 use crate::{SnapshotError, SnapshotWorker};
 use ashlar_client::snapshot_name::{
-    LookupFault, SnapshotName, SnapshotSources, SnapshotUse, by_former_name, follows_to, resolve,
+    LookupFault, SnapshotName, SnapshotSources, SnapshotUse, by_former_name, follows_to,
+    note_rename, resolve,
 };
 use ashlar_proto::reason::ErrorReason;
 use ashlar_proto::v1;
@@ -167,7 +168,12 @@ impl SnapshotWorker {
             Some(name) => control.living_volume(name).await,
             None => Ok(None),
         };
-        let found = self.find_backup(reference, living.as_ref().ok().and_then(Option::as_ref));
+        let named = match (&living, named_volume(reference)) {
+            (Ok(living), _) => living.clone(),
+            (Err(silent), Some(name)) if silent.is_transient() => self.saved_volume(name).await,
+            (Err(_), _) => None,
+        };
+        let found = self.find_backup(reference, named.as_ref());
         let (volume, entry) = match (found.await, living) {
             (Err(error), Err(silent))
                 if error.reason() == ErrorReason::SnapshotNotFound && silent.is_transient() =>
@@ -186,6 +192,9 @@ impl SnapshotWorker {
                 let unseen =
                     format!("local snapshots could not be searched for {reference} ({silent})");
                 entry.snapshot.warnings.push(unseen);
+                if let Some(saved) = self.saved_volume(&entry.snapshot.volume_id).await {
+                    note_rename(&mut entry.snapshot, &saved.name);
+                }
                 return Ok((volume, entry));
             }
             (Ok((volume, mut entry)), Ok(living)) if named_volume(reference).is_some() => {

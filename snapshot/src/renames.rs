@@ -1,10 +1,10 @@
 //! Finds out which backups belong to volumes that have got another name since.
 //!
-//! A backup keeps the name that its volume had when it was taken, and the repository never learns of a rename. Only the
-//! zone can tell. Within its project, a backup follows its volume to the new name.
+//! A backup keeps the name that its volume had when it was taken, and only the zone knows the present one. Within
+//! its project, a backup follows its volume to the new name.
 
 use crate::worker::ControlCalls;
-use crate::{SnapshotError, SnapshotWorker};
+use crate::{SnapshotError, SnapshotWorker, access};
 use ashlar_client::snapshot_name::note_rename;
 use ashlar_proto::reason::ErrorReason;
 use ashlar_proto::v1;
@@ -48,6 +48,14 @@ impl ControlCalls {
 }
 
 impl SnapshotWorker {
+    /// The id and the name of a volume whose zone does not answer, as that zone's workers have last saved them.
+    pub(crate) async fn saved_volume(&self, volume: &str) -> Option<v1::Volume> {
+        let repository = self.repository().await.ok()?;
+        let saved = access::saved(&repository, self.control.as_ref(), &[volume.to_owned()]).await;
+        let v1::SnapshotVolume { id, name, .. } = saved.ok()?.volumes.pop()?;
+        Some(v1::Volume { id, name, ..Default::default() })
+    }
+
     /// A page of backups. The list for a name also has the backups that its volume got under earlier names.
     pub(crate) async fn list_backups(
         &self,

@@ -211,6 +211,9 @@ fn a_killed_import_goes_on_and_a_changed_file_is_refused() {
     assert_eq!(code, 4, "{error}");
     assert!(error.contains("has changed since the last run"), "{error}");
     change(there);
+    cluster.line("volume rename one other");
+    cluster.refuses(&import.join(" "), "has been renamed from one to other");
+    cluster.line("volume rename other one");
     let done = json(cluster, &import);
     assert!(done["resumed_pieces"].as_u64().unwrap() >= 3, "{done}");
     let back = scene.path("back");

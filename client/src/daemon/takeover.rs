@@ -267,6 +267,13 @@ impl Takeover {
             if is_overtaken(&now, source.0) {
                 return Err(overtaken());
             }
+            // The attach below goes by the name, which may be another volume's now.
+            let given = self.config.volume.rsplit('/').next().unwrap_or_default();
+            if ![&id, &now.name].map(String::as_str).contains(&given) {
+                let why =
+                    format!("the volume has been renamed to {} since this standby began", now.name);
+                return Err(DaemonError::Refused(why));
+            }
             *freed = Some(after_detach(&now, source.0));
         }
         let (attachment, _) = attach::attach(&self.config, &self.state, control).await?;

@@ -20,6 +20,33 @@ pub(crate) fn look_up(host: &Host, what: &str, volume: &str) -> Result<v1::Volum
     Ok(zone.ask(what, &request)?.volume.unwrap_or_default())
 }
 
+/// Refuses a reader or a standby whose volume has been renamed, because the name that has led to it may be another
+/// volume's now. No other attachment outlives a rename.
+pub(crate) fn check_not_renamed(
+    host: &Host,
+    what: &str,
+    status: &DaemonStatus,
+) -> Result<(), Failure> {
+    if status.generation != 0 || names_snapshot(&status.volume) {
+        return Ok(());
+    }
+    look_up(host, what, &status.volume).map_or(Ok(()), |found| check_name(what, status, &found))
+}
+
+fn check_name(what: &str, status: &DaemonStatus, found: &v1::Volume) -> Result<(), Failure> {
+    let (old, new) = (&status.name, &found.name);
+    if status.generation != 0 || old == new {
+        return Ok(());
+    }
+    Err(Failure::new(FailureKind::Conflict, what)
+        .with_reason("ALREADY_ATTACHED")
+        .because(format!("the volume that this host reads as {old} has been renamed to {new}"))
+        .try_next(format!(
+            "unmount it, run `ashlar detach {}`, then repeat this command",
+            found.id
+        )))
+}
+
 impl Host {
     /// Refuses an attachment whose requests fail or wait, because of what has happened to it in its zone. An idle
     /// daemon learns that only after some seconds, so this also asks the zone. `what` names the operation in a
@@ -42,16 +69,6 @@ impl Host {
             Ok(found) if is_overtaken(&found) => {
                 Err(fenced("another client has taken over the volume, or it was detached"))
             }
-            // Only a reader outlives a rename. The name that has led here may be another volume's now.
-            Ok(found) if status.generation == 0 && found.name != status.name => {
-                Err(Failure::new(FailureKind::Conflict, what)
-                    .with_reason("ALREADY_ATTACHED")
-                    .because(format!(
-                        "the volume that this host reads as {} has been renamed to {}",
-                        status.name, found.name
-                    ))
-                    .try_next(format!("unmount or detach {}, then repeat this command", status.name)))
-            }
             // Only the daemon can tell a deletion from a rescue, after which its pending writes must not be given up.
             Err(failure) if failure.has_reason(Reason::VolumeNotFound) => Err(failure
                 .only_because("it is attached to this host, but its zone does not know the volume")
@@ -59,7 +76,8 @@ impl Host {
                     "see `ashlar health`: after a rescue, `ashlar volume adopt` brings the volume back. If the \
                      volume was deleted, this command says so within half a minute",
                 )),
-            Ok(_) | Err(_) => Ok(()),
+            Ok(found) => check_name(what, status, &found),
+            Err(_) => Ok(()),
         }
     }
 }

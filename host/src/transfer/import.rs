@@ -152,6 +152,14 @@ async fn import(
         state.note_volume(&made).map_err(failed)?;
     }
     let found = ownership::find(zone, &plan.what, &made).await?;
+    if found.name != arguments.name {
+        let (old, new) = (&arguments.name, &found.name);
+        return Err(Failure::new(FailureKind::Conflict, &plan.what)
+            .because(format!("the volume of the interrupted import has been renamed from {old} to {new}"))
+            .try_next(format!(
+                "`ashlar volume rename {made} {old}` lets the import resume; after `ashlar volume delete {made}` it starts again"
+            )));
+    }
     let resumed = state.as_ref().map_or(0, |state| state.done.len() as u64);
     let volume =
         ownership::take(zone, (&plan.what, "import"), &found, &token, state.as_mut()).await?;

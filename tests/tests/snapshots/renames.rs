@@ -88,7 +88,9 @@ fn two_volumes_that_swap_their_names_keep_their_backups() {
             "volume rename spare green",
         ],
     );
-    let restored = json(&cluster, "group restore pair@friday --suffix -back --wait");
+    cluster.line("group restore pair@friday --suffix -back --wait");
+    let restored = json(&cluster, "group restore blue@friday --suffix -again --wait");
+    assert_eq!(restored["group"], "blue-again");
     for volume in restored["volumes"].as_array().unwrap() {
         let shown = json(&cluster, &format!("volume show {}", volume["id"].as_str().unwrap()));
         assert_eq!(shown["name"], volume["name"]);
@@ -97,7 +99,25 @@ fn two_volumes_that_swap_their_names_keep_their_backups() {
         assert_eq!(content(&cluster, &format!("snapshot export {name}@friday")), byte);
         assert_eq!(content(&cluster, &format!("snapshot export {name}@latest")), byte);
         assert_eq!(content(&cluster, &format!("volume export {name}-back")), byte);
+        assert_eq!(content(&cluster, &format!("volume export {name}-again")), byte);
     }
+}
+
+#[test]
+fn a_backup_goes_by_the_new_name_while_its_zone_is_down() {
+    let cluster =
+        Cluster::start_region(&["--zones", "2", "--members", "1", "--nodes", "3", "--no-mount"]);
+    filled(&cluster, "old", 1, "--zone a");
+    run(&cluster, &["snapshot create a/old --name friday", "volume rename a/old renamed"]);
+    wait::until("the repository to know the new name", WITHIN, || {
+        let mut zones = fs::read_dir(cluster.folder().join("snapshots/zones")).ok()?.flatten();
+        let has_name = |bytes: Vec<u8>| bytes.windows(7).any(|part| part == b"renamed");
+        zones.any(|zone| fs::read(zone.path()).is_ok_and(has_name)).then_some(())
+    });
+    cluster.line("dev kill a-member-1");
+    assert_eq!(json(&cluster, "snapshot show a/renamed@friday --timeout 20")["name"], "friday");
+    let refusal = refused(&cluster, "snapshot delete a/old@friday --timeout 20", 4);
+    assert!(refusal.contains("named renamed now"), "{refusal}");
 }
 
 #[test]
@@ -123,11 +143,17 @@ fn a_reader_keeps_its_renamed_volume_and_a_host_expects_encryption_under_the_new
     file.read_exact_at(&mut byte, 0).unwrap();
     assert_eq!(byte, [1]);
     cluster.refuses("attach old --read-only", "has been renamed to new");
+    let place = cluster.folder().join("mounted");
+    cluster
+        .refuses(&format!("mount old {} --read-only", place.display()), "has been renamed to new");
     drop(file);
-    cluster.line("detach old");
+    let writer = VolumeLoad::attach(&cluster, "old");
+    assert!(refused(&cluster, "detach old --force", 0).contains("old is still attached"));
+    drop(writer);
 
     filled(&cluster, "vault", 3, "--encrypted");
-    run(&cluster, &["attach vault", "detach vault", "volume rename vault safe"]);
+    let id = json(&cluster, "volume show vault")["id"].as_str().unwrap().to_owned();
+    run(&cluster, &["attach vault", "detach vault", &format!("volume rename {id} safe")]);
     assert_eq!(content(&cluster, "volume export safe"), 3);
     run(&cluster, &["volume delete safe", "volume rename new safe"]);
     cluster.refuses("attach safe", "NOT_ENCRYPTED");

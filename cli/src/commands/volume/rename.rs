@@ -56,7 +56,7 @@ pub(super) fn run(
     let volume = block_on(zone.admin().rename(request))?;
     let v1::Volume { id, name, .. } = &volume;
     if !dry_run && !volume.encryption_key.is_empty() {
-        keep_expecting_encryption(global, &given, name);
+        expect_encryption(global, name);
     }
     let sentence = match dry_run {
         true => format!("dry run: {given} would be renamed to {name}"),
@@ -65,16 +65,17 @@ pub(super) fn run(
     output.show(&RenamedView { volume: VolumeView::from(&volume), dry_run, sentence })
 }
 
-/// A host that has attached an encrypted volume refuses a plain one of its name. That protection covers the new name
-/// at once, and not only after the next attachment.
-fn keep_expecting_encryption(global: &GlobalArgs, old: &str, new: &str) {
-    let host = AttachFolder::of_host().host(global);
-    if host.attachment_folder(old).is_ok_and(|folder| encrypted::is_expected(&folder))
-        && let Ok(folder) = host.attachment_folder(new)
+/// A host refuses a plain volume under a name that it has seen encrypted. That protection covers the new name at once,
+/// and not only after the next attachment.
+fn expect_encryption(global: &GlobalArgs, name: &str) {
+    let place = AttachFolder::of_host();
+    // A host that has never attached a volume has nothing to protect.
+    if place.root(global).exists()
+        && let Ok(folder) = place.host(global).attachment_folder(name)
         && let Err(error) = encrypted::set_expected(&folder, true)
     {
         failure::warn(&format!(
-            "this host could not record that {new} is encrypted ({error}); attach it with --encrypted next time"
+            "this host could not record that {name} is encrypted ({error}); attach it with --encrypted next time"
         ));
     }
 }
