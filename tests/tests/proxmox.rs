@@ -5,6 +5,7 @@ mod host;
 
 use std::fs::{self, File};
 use std::io::{Seek, SeekFrom};
+use std::process::Command;
 use std::time::Duration;
 
 use ashlar_client::daemon;
@@ -32,6 +33,7 @@ fn a_disk_is_grown_rolled_back_cloned_reassigned_and_destroyed() {
     one.call("on_add_hook", &json!([]));
     let twin = json!(["on_add_hook", "twin", { "ashlar-project": STORAGE }]);
     assert!(one.call_exactly(&twin).unwrap_err().contains("has the project pve already"));
+    one.refuses("on_update_hook_full", &json!([{ "ashlar-copies": 5 }]), "could not create");
     cluster.line("volume create other.vm-100-disk-5 --size 1MiB");
     one.refuses("alloc_image", &json!([100, "raw", "vm-101-disk-0", 8]), "begins with vm-100-");
     one.refuses("free_image", &json!(["vm-100-disk-0@x"]), "is not the name of a disk");
@@ -209,8 +211,9 @@ fn an_encrypted_container_disk_is_a_block_device_and_travels_as_a_stream() {
 
     let path = cluster.folder().join("stream");
     let stream = |mode| json!({ "mode": mode, "path": path });
-    one.call("volume_export", &json!([stream(">"), disk, "raw+size"]));
     one.call("deactivate_volume", &json!([disk]));
+    one.call("volume_export", &json!([stream(">"), disk, "raw+size"]));
+    assert_eq!(cluster.json("volume show pve.vm-100-disk-0")["attachment"], json!(null));
     let import = |may_rename| json!([stream("<"), disk, "raw+size", null, null, 0, may_rename]);
     one.refuses("volume_import", &import(0), "exists already");
     assert_eq!(one.call("volume_import", &import(1)), json!(["pve:vm-100-disk-1"]));
@@ -234,6 +237,20 @@ fn status_follows_the_quota_and_gives_up_without_a_control_plane_while_guests_ru
     assert_eq!(one.call("status", &json!([])), json!([32 << 20, 24 << 20, 8 << 20, 1]));
     let too_large = json!([100, "raw", "vm-100-disk-1", 32_768]);
     one.refuses("alloc_image", &too_large, "quota");
+    cluster.line("quota set pve --size 1TiB");
+    cluster.configure("node-1", "capacity_bytes", 1 << 30);
+    cluster.line("dev stop node-1");
+    cluster.line("dev start node-1");
+    wait::until("a smaller host", WITHIN, || {
+        let nodes = cluster.status()?["nodes"].clone();
+        nodes.as_array()?.iter().any(|node| node["capacity_bytes"] == 1 << 30).then_some(())
+    });
+    cluster.wait_whole(WITHIN);
+    let free = one.call("status", &json!([]))[1].as_u64().unwrap();
+    assert!(
+        free < 1 << 30,
+        "each disk needs the smallest host, but {free} bytes are shown as free"
+    );
 
     cluster.signal("member-1", Signal::SIGSTOP);
     let answers = ["status", "list_images"].map(|method| one.try_call(method, &json!([])));
@@ -248,4 +265,26 @@ fn status_follows_the_quota_and_gives_up_without_a_control_plane_while_guests_ru
     }
     assert_eq!((activated, is_written), (Ok(json!([1])), true));
     one.stop(disk, guest);
+}
+
+#[test]
+fn blocked_writes_keep_a_disk_from_its_deletion_only_while_their_guest_lives() {
+    let Some(cluster) = zone() else { return };
+    let [one, _] = ProxmoxHost::pair(&cluster, json!({}));
+    let disk = &one.allocate(100, 8_192);
+    assert!(one.start(disk).write(1));
+    cluster.line("dev kill node-2 node-3");
+    let attachment = one.attachment(disk);
+    let target = format!("of={}", attachment.join("fuse/volume").display());
+    let mut guest = Command::new("dd");
+    let mut guest = guest.args(["if=/dev/zero", &target, "bs=4k", "conv=notrunc"]).spawn().unwrap();
+    wait::until("a blocked write", WITHIN, || {
+        (daemon::status(&attachment).ok()?.waiting_millis > 2_000).then_some(())
+    });
+    let while_alive = one.try_call("free_image", &json!([disk]));
+    guest.kill().unwrap();
+    assert!(while_alive.is_err_and(|error| error.contains("could not detach")));
+    one.call("free_image", &json!([disk]));
+    guest.wait().unwrap();
+    assert_eq!(one.disks(), [""; 0]);
 }

@@ -79,16 +79,22 @@ impl<'a> ProxmoxHost<'a> {
         self.run(call, "")
     }
 
-    /// Calls a method that must succeed. Reads give up after three seconds, which a busy host may need.
-    pub(super) fn call(&self, method: &str, arguments: &Value) -> Value {
-        wait::until(method, super::WITHIN, || match self.try_call(method, arguments) {
-            Err(error) if error.contains("list volumes") || method == "status" => None,
-            outcome => Some(outcome.unwrap_or_else(|error| panic!("{method}{arguments}: {error}"))),
+    /// Repeats a call whose list or status has given up, which they do after three seconds also on a busy host.
+    fn answer(&self, method: &str, arguments: &Value) -> Result<Value, String> {
+        wait::until_ok(method, super::WITHIN, || match self.try_call(method, arguments) {
+            Err(error) if error.contains("list volumes") || method == "status" => Err(error),
+            outcome => Ok(outcome),
         })
     }
 
+    /// Calls a method that must succeed.
+    pub(super) fn call(&self, method: &str, arguments: &Value) -> Value {
+        self.answer(method, arguments)
+            .unwrap_or_else(|error| panic!("{method}{arguments}: {error}"))
+    }
+
     pub(super) fn refuses(&self, method: &str, arguments: &Value, words: &str) {
-        let error = self.try_call(method, arguments).expect_err(words);
+        let error = self.answer(method, arguments).expect_err(words);
         assert!(error.contains(words), "{method}{arguments}: {error}");
     }
 

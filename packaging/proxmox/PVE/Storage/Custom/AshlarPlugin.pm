@@ -165,7 +165,22 @@ sub on_add_hook {
         die "storage '$other' has the project $project already; choose another with --ashlar-project\n"
             if _project($other, $storages->{$other}) eq $project;
     }
-    change(_creation($scfg, "$project.trial", $BLOCK_BYTES), '--dry-run');
+    _try_creation($storeid, $scfg);
+    return;
+}
+
+# Other changes, such as disabling the storage, must work while the control plane is away.
+sub on_update_hook_full {
+    my ($class, $storeid, $scfg, $update) = @_;
+
+    _try_creation($storeid, { %{$scfg}, %{$update} }) if grep { /\Aashlar-/ } keys %{$update};
+    return;
+}
+
+sub _try_creation {
+    my ($storeid, $scfg) = @_;
+
+    change(_creation($scfg, _project($storeid, $scfg) . '.trial', $BLOCK_BYTES), '--dry-run');
     return;
 }
 
@@ -176,18 +191,21 @@ sub deactivate_storage { return 1 }
 
 # Sizes count one replica of each disk, as those of the disks do.
 sub status {
-    my ($class, $storeid, $scfg) = @_;
+    my ($class, $storeid, $scfg, $cache) = @_;
 
+    # The cache lasts for one round over all storages, in which a silent zone is waited for only once.
     my @zone = _options($scfg, 'zone');
-    my @ledgers = @{ ask('capacity', 'show', @zone)->{zones} } or die "the Ashlar zone does not answer\n";
+    my $answer = $cache->{ashlar}{"@zone"} //= eval { ask('capacity', 'show', @zone) } // { error => $@ };
+    my @ledgers = @{ $answer->{zones} // [] } or die $answer->{error} // "the Ashlar zone does not answer\n";
     if (my $drive_class = $scfg->{'ashlar-class'}) {
         my @of_class = grep { $_->{class} eq $drive_class } map { @{ $_->{classes} // [] } } @ledgers;
         @ledgers = @of_class if @of_class;
     }
-    my $copies = $scfg->{'ashlar-copies'}
-        // ask('config', 'get', 'placement.default_copies', @zone)->{settings}[0]{value};
+    my $default_copies = ask('config', 'get', 'placement.default_copies', @zone)->{settings}[0]{value};
+    my $copies = $scfg->{'ashlar-copies'} // $default_copies;
     my $used = int(sum0(map { $_->{allocated_bytes} } @ledgers) / $copies);
-    my $free = int(sum0(map { $_->{free_bytes} } @ledgers) / $copies);
+    # The replicas of a disk need different hosts, so less may fit than is free.
+    my $free = int(sum0(map { min($_->{free_bytes}, $_->{fits_bytes} * $default_copies) } @ledgers) / $copies);
 
     my $project = _project($storeid, $scfg);
     my $quota = first { $_->{project} eq $project } @{ ask('quota', 'list', @zone)->{quotas} };
@@ -264,9 +282,9 @@ sub alloc_image {
 
 # Detaches a volume that is about to lose its name, and this host's readers of its snapshots.
 sub _release {
-    my ($disk) = @_;
+    my ($disk, $discards_content) = @_;
 
-    PVE::Storage::Custom::Ashlar::Attachment::detach_everywhere($disk);
+    PVE::Storage::Custom::Ashlar::Attachment::detach_everywhere($disk, $discards_content);
     PVE::Storage::Custom::Ashlar::Attachment::detach_idle_snapshots($disk->{volume});
     return;
 }
@@ -275,7 +293,8 @@ sub free_image {
     my ($class, $storeid, $scfg, $volname) = @_;
 
     my $disk = _disk($storeid, $scfg, $volname);
-    _release($disk);
+    # In a full zone, the last writes of the guest wait for the very space that this frees.
+    _release($disk, 1);
     # Nobody wants back a saved memory, a cloud-init image or the scratch disk of a backup.
     my $is_scratch = $volname =~ /\Avm-\d+-(?:state-.*|cloudinit|fleece-\d+)\z/;
     change('volume', 'delete', $disk->{volume}, $is_scratch ? '--purge' : ());
@@ -496,12 +515,20 @@ sub volume_export {
     my ($class, $scfg, $storeid, $stream, $volname, $format, $snapname, $base_snapshot, $with_snapshots) = @_;
 
     _check_stream($format, $base_snapshot, $with_snapshots);
-    $class->activate_volume($storeid, $scfg, $volname, $snapname);
     my $path = $class->path($scfg, $volname, $storeid, $snapname);
-    sysopen my $file, $path, O_RDONLY or die "could not open $path: $!\n";
-    PVE::Storage::Plugin::write_common_header($stream, -s $file);
-    _copy($file, $stream, -s $file, 0);
-    close $file;
+    my $was_active = -e $path;
+    $class->activate_volume($storeid, $scfg, $volname, $snapname);
+    # Otherwise a receiver that goes away would end this process, with the disk still attached.
+    local $SIG{PIPE} = 'IGNORE';
+    my $is_sent = eval {
+        sysopen my $file, $path, O_RDONLY or die "could not open $path: $!\n";
+        PVE::Storage::Plugin::write_common_header($stream, -s $file);
+        _copy($file, $stream, -s $file, 0);
+        close $file;
+    };
+    my $error = $@;
+    $class->deactivate_volume($storeid, $scfg, $volname, $snapname) if !$was_active;
+    die $error if !$is_sent;
     return;
 }
 

@@ -10,6 +10,7 @@ package PVE::Storage::Custom::Ashlar::Attachment;
 use strict;
 use warnings;
 
+use POSIX qw(SIGKILL);
 use PVE::Cluster ();
 use PVE::INotify ();
 use PVE::SSHInfo ();
@@ -78,14 +79,32 @@ sub remove_block_devices {
     return;
 }
 
-# Ends this host's attachment, if it has one. Dies if a program still uses the volume.
-sub detach {
+# A process that was killed cannot close the file before its blocked requests have ended, but it is no user any more.
+sub _has_user {
     my ($volume) = @_;
+
+    my $file = file_of($volume);
+    for my $descriptor (grep { (readlink($_) // q{}) eq $file } glob '/proc/[0-9]*/fd/*') {
+        my $status = eval { PVE::Tools::file_get_contents($descriptor =~ s{fd/\d+\z}{status}r) } // next;
+        my ($pending_signals) = $status =~ /^ShdPnd:\s*\w*(\w{4})$/m;
+        return 1 if !(hex($pending_signals) & (1 << (SIGKILL() - 1)));
+    }
+    return scalar(() = _loop_devices($volume));
+}
+
+# Ends this host's attachment, if it has one. Dies if a program still uses the volume, and if writes are blocked,
+# unless the caller is about to discard the volume's content anyway.
+sub detach {
+    my ($volume, $discards_content) = @_;
 
     remove_block_devices($volume);
     my $deadline = _now() + $CLOSES_WITHIN_SECONDS;
     while (my $failure = (try_change('detach', $volume))[1]) {
         return if $failure->{exit_code} == $NOT_FOUND;
+        if ($discards_content && $failure->{reason} eq 'VOLUME_STUCK' && !_has_user($volume)) {
+            change('detach', $volume, '--force');
+            return;
+        }
         die $failure->{message} if $failure->{exit_code} != $CONFLICT || _now() > $deadline;
         sleep $POLL_SECONDS;
     }
@@ -175,9 +194,9 @@ sub attach {
 
 # Proxmox leaves the disks of stopped guests active, but a rollback, a rename and a deletion need a detached volume.
 sub detach_everywhere {
-    my ($disk) = @_;
+    my ($disk, $discards_content) = @_;
 
-    detach($disk->{volume});
+    detach($disk->{volume}, $discards_content);
     _end_on_other_host($disk);
     return;
 }
