@@ -14,9 +14,7 @@ use std::path::Path;
 
 const FILE: &str = "encrypted";
 
-/// Whether attachments in this folder insist on encryption.
-#[must_use]
-pub fn is_expected(folder: &Path) -> bool {
+pub(super) fn is_expected(folder: &Path) -> bool {
     folder.join(FILE).exists()
 }
 

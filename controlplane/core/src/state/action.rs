@@ -444,7 +444,7 @@ commands! { |action, state, changed, outcomes, note|
         token: Option<TokenUse>,
         /// The volume.
         volume: VolumeId,
-        /// Its name from now on.
+        /// The new name of the volume.
         name: String,
     }
     version: 33, level: 5, token: Normal(token), reserves: Nothing, in_rescue: Dropped, quota: FREE,
