@@ -213,8 +213,9 @@ fn a_store_with_holes_keeps_its_free_space_when_it_restarts_beside_a_file_that_t
     }
     let (cluster, disk) = one_node_on_xfs();
     let (data, foreign) = (disk.join("data"), disk.join("foreign"));
-    single_replica(&cluster, "large", 768).write(load::last_blocks(0..768), 8, 1);
+    // The writes below may fill the file system for a moment, and the zone then creates no volume until it hears otherwise.
     let new = single_replica(&cluster, "new", 48);
+    single_replica(&cluster, "large", 768).write(load::last_blocks(0..768), 8, 1);
     let full = taken_mibs(&data);
     cluster.line("volume delete large --force --wait");
     wait::until("the space to return", WITHIN, || (taken_mibs(&data) + 600 < full).then_some(()));
