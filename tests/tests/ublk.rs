@@ -2,8 +2,9 @@
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests panic on failure")]
 
 use std::fs;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ashlar_tests::cluster::{Cluster, is_mounted};
 use ashlar_tests::wait;
@@ -21,13 +22,18 @@ fn can_grow() -> bool {
 }
 
 fn mount(cluster: &Cluster, more: &[&str]) -> String {
+    // Where a device can grow, it is the default.
+    mount_on(cluster, if can_grow() { "" } else { "ublk" }, more)
+}
+
+/// Mounts the volume on this kind of device, and returns the name of the device.
+fn mount_on(cluster: &Cluster, kind: &str, more: &[&str]) -> String {
     let mut command = cluster.command();
     command
         .args(["--timeout", "120", "mount", "disk"])
         .arg(cluster.folder().join("disk"))
         .args(more);
-    // Where a device can grow, it is the default.
-    command.env("ASHLAR_MOUNT_DEVICE", if can_grow() { "" } else { "ublk" });
+    command.env("ASHLAR_MOUNT_DEVICE", kind);
     let output = command.env("ASHLAR_DEV_DIR", cluster.folder()).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     let said = String::from_utf8(output.stdout).unwrap();
@@ -77,4 +83,54 @@ fn a_mount_on_ublk_outlives_its_daemons_and_leaves_no_device() {
     wait::until("the devices to go", WITHIN, || {
         fs::read_dir("/sys/class/ublk-char").unwrap().next().is_none().then_some(())
     });
+}
+
+/// Requests per second of direct reads of 4 KiB, and of durable writes, one at a time.
+fn rates(path: &Path) -> [f64; 2] {
+    #[repr(align(4096))]
+    struct Block([u8; 4096]);
+    let flags = libc::O_DIRECT | libc::O_DSYNC;
+    let file = fs::File::options().read(true).write(true).custom_flags(flags).open(path).unwrap();
+    let mut block = Block([1; 4096]);
+    [false, true].map(|writes| {
+        let (began, mut requests) = (Instant::now(), 0_u32);
+        while began.elapsed() < Duration::from_secs(4) {
+            let offset = u64::from(requests % 256) * 4096;
+            match writes {
+                true => file.write_all_at(&block.0, offset).unwrap(),
+                false => file.read_exact_at(&mut block.0, offset).unwrap(),
+            }
+            requests += 1;
+        }
+        f64::from(requests) / began.elapsed().as_secs_f64()
+    })
+}
+
+#[test]
+#[ignore = "nightly"]
+#[allow(clippy::print_stderr, reason = "a benchmark prints its figures")]
+fn ublk_is_measured_against_the_loop_device() {
+    if !Path::new("/dev/ublk-control").exists() {
+        return ashlar_test_size::skip("ublk: /dev/ublk-control is not there (modprobe ublk_drv)");
+    }
+    let cluster = Cluster::start_measured(&["--no-mount", "--members", "1", "--nodes", "3"]);
+    cluster.line("volume create disk --size 64MiB --wait");
+    let folder = cluster.folder().join("disk");
+    let unmount = || cluster.must(&["umount", folder.to_str().unwrap()]);
+    mount_on(&cluster, "loop", &["--mkfs", "ext4"]);
+    fs::write(folder.join("file"), vec![1; 1 << 20]).unwrap();
+    unmount();
+    for turn in 1..=3 {
+        let [on_loop, on_ublk] = ["loop", "ublk"].map(|kind| {
+            assert!(mount_on(&cluster, kind, &[]).starts_with(kind));
+            let measured = rates(&folder.join("file"));
+            unmount();
+            measured
+        });
+        let [reads, writes] = [0, 1].map(|load| on_ublk[load] / on_loop[load]);
+        eprintln!(
+            "turn {turn}: loop {on_loop:.0?}/s; ublk has {reads:.2} of its reads, {writes:.2} of its writes"
+        );
+    }
+    cluster.line("detach disk");
 }
