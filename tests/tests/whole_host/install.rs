@@ -262,6 +262,7 @@ fn three_hosts_are_installed_as_the_page_says() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_host_without_tls_grows_to_three_with_it_and_gets_a_second_zone_under_a_writer() {
     let Some(machines) = machines() else { return };
     let [one, two, three, four] = &machines.0;

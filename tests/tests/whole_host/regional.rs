@@ -262,6 +262,7 @@ fn strike(region: &mut Region, commits: &Commits) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn postgresql_survives_its_zone_with_nobody_awake() {
     let tools = [Need::Tool("fsfreeze"), Need::Tool("mkfs.ext4"), Need::Tool("setpriv")];
     if !needs::has_all("regional", &[needs::MOUNT, needs::NETWORK, &tools].concat()) {

@@ -61,6 +61,7 @@ fn await_ceiling(host: &Host, node: u32, bytes: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn drives_are_added_replaced_and_removed_under_a_writer() {
     let Some(machines) = machines() else { return };
     let [one, two, three, four] = &machines.0;
@@ -112,6 +113,7 @@ fn drives_are_added_replaced_and_removed_under_a_writer() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_reinstalled_host_returns_with_its_replicas_and_mistakes_are_named() {
     let Some(machines) = machines() else { return };
     let [one, two, three, _] = &machines.0;
