@@ -15,7 +15,7 @@ RUN cargo build --locked --release && cp target/release/ashlar /usr/bin/
 
 FROM ${RUNTIME_IMAGE}
 RUN apt-get update \
-  && apt-get install -y --no-install-recommends ca-certificates curl e2fsprogs mount fuse3 \
+  && apt-get install -y --no-install-recommends ca-certificates curl e2fsprogs xfsprogs mount fuse3 \
   && rm -rf /var/lib/apt/lists/*
 COPY --from=build /usr/bin/ashlar /usr/bin/ashlar
 COPY docker/entry.sh docker/client.sh /usr/share/ashlar/

@@ -17,6 +17,7 @@ pub(crate) mod hold;
 pub(crate) mod host;
 pub(crate) mod incident;
 pub(crate) mod key;
+pub(crate) mod kubernetes;
 pub(crate) mod metrics;
 pub(crate) mod mount;
 pub(crate) mod nbd;

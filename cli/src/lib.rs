@@ -25,8 +25,9 @@ mod reference;
 
 use commands::{
     access, attach, capacity, cluster, config, containers, controlplane, detach, dev, doctor,
-    drive, events, group, hold, host, incident, key, metrics, mount, nbd, node, operation, place,
-    remirror, snapshot, standby, status, support, throttle, upgrade, volume, zone,
+    drive, events, group, hold, host, incident, key, kubernetes, metrics, mount, nbd, node,
+    operation, place, remirror, snapshot, standby, status, support, throttle, upgrade, volume,
+    zone,
 };
 use output::failure;
 
@@ -94,6 +95,9 @@ enum TopCommand {
     Csi(containers::CsiArgs),
     /// Run the volume plugin for Docker.
     DockerPlugin(containers::DockerPluginArgs),
+    /// Run a pod of the Helm chart.
+    #[command(subcommand, hide = true)]
+    Kubernetes(kubernetes::KubernetesCommand),
     /// Run the command of a standby.
     #[command(hide = true)]
     Keep {
@@ -238,7 +242,7 @@ fn parse() -> Result<Cli, clap::Error> {
         matches.subcommand_name(),
         matches.subcommand().and_then(|(_, rest)| rest.subcommand_name()),
     ) {
-        (Some("dev" | "sim" | "hold"), _)
+        (Some("dev" | "sim" | "hold" | "kubernetes"), _)
         | (Some("node" | "controlplane"), Some("run" | "restore"))
         | (Some("snapshot"), Some("worker")) => {}
         (Some("chaos"), _) if cli.global.secrets.tls_dir.is_none() => {}
@@ -297,6 +301,7 @@ fn run(command: TopCommand, global: &GlobalArgs, output: &Renderer) -> Result<()
         TopCommand::Standby(arguments) => standby::run(&arguments, global, output),
         TopCommand::Csi(arguments) => containers::csi(&arguments, global),
         TopCommand::DockerPlugin(arguments) => containers::docker(&arguments, global),
+        TopCommand::Kubernetes(command) => kubernetes::run(command),
         TopCommand::Keep { command } => ashlar_host::standby::keep(&command),
         TopCommand::Capacity(command) => capacity::run(command, global, output),
         TopCommand::Quota(command) => capacity::quota::run(command, global, output),

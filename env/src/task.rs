@@ -17,6 +17,12 @@ use tokio::task::JoinHandle;
 /// Environment variable that a supervisor sets for its children to its process id. A child ends with that process.
 pub const PARENT_VARIABLE: &str = "ASHLAR_DIE_WITH_PARENT";
 
+/// The name of the Helm chart's storage pod in which this process runs, also if `kubectl exec` has started it.
+#[must_use]
+pub fn storage_pod() -> Option<String> {
+    std::env::var("ASHLAR_POD_NAME").ok()
+}
+
 /// Name prefix of sled's own threads and of the thread that opens a store.
 const SLED_PREFIX: &str = "sled-";
 

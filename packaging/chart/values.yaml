@@ -1,10 +1,38 @@
-# Members of the control plane, such as 10.1.0.11:7100,10.1.0.12:7100. Required.
+# Runs the whole zone in pods, with nothing installed on the nodes. Otherwise the chart is only the driver for `endpoint`.
+cluster:
+  enabled: false
+  # The labels of the nodes that store data. Empty: ashlar.dev/storage=true.
+  nodeSelector: {}
+  # Each needs the key of a taint.
+  tolerations:
+    - {key: node-role.kubernetes.io/control-plane, operator: Exists, effect: NoSchedule}
+  # A new zone is founded when this many nodes have the labels, and none of them has a zone.
+  initialNodes: 3
+  # The folder of each node with the zone's state and certificates. Do not change it later.
+  dataDir: /var/lib/ashlar-kubernetes
+  # Where the drives are mounted, alike on all storage nodes. Empty: the data is kept in dataDir.
+  drives: []
+  # The space that each drive offers, such as 500GiB. Empty: 90 % of a drive, or half of the file system of dataDir.
+  capacity: ""
+  # Networks such as 10.2.0.0/24, in which each storage node has an address. Empty: that of the node's InternalIP.
+  primaryNetwork: ""
+  replicationNetwork: ""
+  # Of the storage pod. A node that exceeds a memory limit is killed, so set none lightly.
+  resources:
+    requests: {cpu: 250m, memory: 1Gi}
+  # The sidecar that turns the abnormal condition of a volume into an event of its claim. Empty: none.
+  healthMonitor: registry.k8s.io/sig-storage/csi-external-health-monitor-controller:v0.16.0
+  # Adds a PodMonitor and the alert rules, with these labels. Needs the CRDs of the Prometheus Operator.
+  prometheusOperator: false
+  prometheusLabels: {}
+# Members of a zone outside Kubernetes, such as 10.1.0.11:7100,10.1.0.12:7100. Required without cluster.enabled.
 endpoint: ""
 # Built from the repository's Dockerfile. Required, unless the chart of a release names its own.
 image: ""
 # For all images. With Always, a node that reboots while the registry is down mounts nothing.
 imagePullPolicy: IfNotPresent
 # A secret with a client's ca.crt, tls.crt and tls.key, and volume.key for encrypted volumes. Empty: no TLS.
+# With cluster.enabled it need not exist, and has only volume.key and s3-credentials.
 secret: ashlar
 # The controller writes each renewed certificate into that secret. Turn it off if another program keeps the secret current.
 renewSecret: true
@@ -13,7 +41,7 @@ project: ""
 kubeletDir: /var/lib/kubelet
 # Names of secrets for the registry.
 imagePullSecrets: []
-# Where the node plugin runs. Each such node needs Ashlar's package.
+# Where the node plugin runs. Without cluster.enabled, each such node needs Ashlar's package.
 nodeSelector: {}
 # Where the controller runs. It needs no package.
 controllerNodeSelector: {}

@@ -44,7 +44,7 @@ masked! {
         promised_bytes, balance, headroom_bytes, readopt_window_millis, searches, copied_bytes,
         primary_use, replication_use, quarantine, build, failed_stores, discarded_writes,
         maintenance, local_primaries, starved, host, drive_class, labels_pending,
-        rebuild_room_bytes, short_of_cpu, starting, host_name, drives, absence,
+        rebuild_room_bytes, short_of_cpu, starting, host_name, drives, absence, in_pod,
     }
 }
 

@@ -317,7 +317,8 @@ impl Admin {
                 left -= 1;
             }
         }
-        if left < members.len().min(MEMBERS_WANTED) {
+        // In Kubernetes, a storage pod without a member adds one by itself.
+        if left < members.len().min(MEMBERS_WANTED) && ashlar_env::task::storage_pod().is_none() {
             survey.plan.next.push(format!(
                 "zone {zone} needs another member: make a new token with `ashlar cluster token`, and run \
                  `ashlar cluster join TOKEN` on a host with a node and no member, or add --witness on a host without drives"

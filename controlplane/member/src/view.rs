@@ -56,6 +56,8 @@ pub(crate) struct View<'a> {
     seen: Option<&'a Observations>,
     balancer: Option<&'a PrimaryBalancer>,
     processes: Option<&'a KnownProcesses>,
+    /// The Helm chart runs the zone.
+    is_in_pods: bool,
     restores: Option<&'a BTreeMap<VolumeId, RestoreProgress>>,
     verdicts: Verdicts,
     /// All chunks that take no writes, precomputed when many volumes are shown.
@@ -79,6 +81,7 @@ impl<'a> View<'a> {
             state,
             seen,
             processes: lead.map(|lead| &lead.processes),
+            is_in_pods: zone.process_config().is_in_pod,
             restores: lead.map(|lead| &lead.restores),
             verdicts,
             unserved: None,
@@ -369,7 +372,7 @@ impl<'a> View<'a> {
             known.describe(&mut node);
         }
         describe_node(self.state, &mut node);
-        node
+        v1::Node { in_pod: self.is_in_pods, ..node }
     }
 
     fn is_fenced(&self, record: &NodeRecord) -> bool {

@@ -36,6 +36,7 @@ impl MemberProcess {
             zones: checked.zones.into_keys().collect(),
             check_location: Some(check_location),
             check_listener: Some(|text| http::of_setting(text, [127, 0, 0, 1].into()).map(drop)),
+            is_in_pod: ashlar_env::task::storage_pod().is_some(),
         };
         Ok(Self {
             config,

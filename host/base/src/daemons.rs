@@ -12,6 +12,9 @@ use ashlar_client::mount;
 use ashlar_env::printable::quoted;
 use serde::Serialize;
 
+/// In a Kubernetes pod, this variable names the folder of the host that new attach daemons get as their root.
+pub const DAEMON_ROOT_VARIABLE: &str = "ASHLAR_DAEMON_ROOT";
+
 /// Maximum concurrent status requests. Daemons usually hang together, and each takes seconds to time out.
 const ASKED_MAX: usize = 64;
 

@@ -2,10 +2,13 @@
 //!
 //! Whoever attaches the first volume without force has won, and fences the others. Timers only decide when a host tries.
 //! It does no I/O and reads no clock: `host/src/standby.rs` does. Volumes are numbered from 0, alike on all hosts.
+//!
+//! [`formation`] has the decisions of a host that runs in a Kubernetes pod.
 
 #![no_std]
 extern crate alloc;
 
+pub mod formation;
 mod machine;
 mod rule;
 #[cfg(test)]

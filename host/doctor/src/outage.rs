@@ -61,10 +61,18 @@ impl SilentZone {
     /// What to do about it. It names no other command of diagnosis, as none of them knows more.
     #[must_use]
     pub fn remedy(&self) -> String {
+        let (log, restart) = match ashlar_env::task::storage_pod() {
+            Some(_) => ("the logs of their storage pods", "see why the storage pod is not ready"),
+            None => (
+                "`journalctl -u ashlar-member` on their hosts",
+                "run `systemctl restart ashlar-member`",
+            ),
+        };
         if self.has_majority() {
-            return "enough members run to elect a leader: if none is elected within seconds, let them reach each \
-                    other, and read `journalctl -u ashlar-member` on their hosts"
-                .to_owned();
+            return format!(
+                "enough members run to elect a leader: if none is elected within seconds, let them reach each other, \
+                 and read {log}"
+            );
         }
         let from_here = match self.answering {
             0 => " If they run, repair this host's connection to them.",
@@ -72,7 +80,6 @@ impl SilentZone {
         };
         let (stopped, off): (Vec<_>, Vec<_>) =
             self.silent.iter().partition(|it| self.stopped.contains(it));
-        let restart = "run `systemctl restart ashlar-member`";
         let off = Vec::from_iter(off.into_iter().map(|member| self.name_of(member))).join(", ");
         let power_on = (!off.is_empty()).then(|| format!("power on {off}"));
         let restarts =

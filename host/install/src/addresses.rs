@@ -24,6 +24,14 @@ pub(super) fn with_port(host: &str, port: u16) -> String {
         .map_or_else(|_| format!("{host}:{port}"), |ip| SocketAddr::new(ip, port).to_string())
 }
 
+/// The listeners of a host's only node on the primary and the replication network. With one address they differ by port.
+pub(super) fn of_node(primary: &str, replication: Option<&str>) -> [String; 2] {
+    let replication = replication
+        .filter(|other| *other != primary)
+        .map_or((primary, 7001), |other| (other, 7000));
+    [(primary, 7000), replication].map(|(host, port)| with_port(host, port))
+}
+
 pub(super) fn host_of(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']'])
 }

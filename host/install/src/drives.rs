@@ -89,6 +89,7 @@ pub fn change(
     within: Duration,
     progress: &dyn Fn(&str),
 ) -> Result<Vec<HostDrive>, Failure> {
+    change.as_ref().map(|_| super::pod::refuse_commands()).transpose()?;
     let files = HostFiles::read()?;
     let first = files.nodes.first().ok_or_else(|| {
         refusal(FailureKind::NotFound, "it has no node")

@@ -9,6 +9,7 @@ use std::process::Command;
 use ashlar_admin::{Failure, FailureKind};
 use ashlar_controlplane::MemberSettings;
 use ashlar_env::mounts;
+use ashlar_env::task::storage_pod;
 use ashlar_node::NodeSettings;
 use ashlar_proto::address::Address;
 use ashlar_proto::v1;
@@ -17,10 +18,12 @@ use nix::unistd::User;
 use toml::{Table, Value, toml};
 
 use super::nodes::{DRIVE_NODES, InstalledNode};
+use super::pod::{self, PodService};
 use super::{HostOptions, addresses, certificates, refusal, stores};
 
 const MEMBER: &str = "/etc/ashlar/member.toml";
 pub(super) const MEMBER_DATA: &str = "/var/lib/ashlar/member";
+pub(super) const NODE_DATA: &str = "/var/lib/ashlar/node";
 pub(super) const NODE: &str = "/etc/ashlar/node.toml";
 const CLIENT: &str = "/etc/ashlar/config.toml";
 /// By zone, its members when this host last asked. It tells a removed member from an endpoint that an operator gave.
@@ -70,7 +73,18 @@ impl HostService {
         }
     }
 
+    /// The command that prints the service's log.
+    pub(super) fn log_command(self) -> String {
+        storage_pod().map_or_else(
+            || format!("journalctl -u {}", self.unit()),
+            |pod| format!("kubectl logs {pod}"),
+        )
+    }
+
     pub(super) fn start(self) -> Result<(), Failure> {
+        if storage_pod().is_some() {
+            return pod::start(self);
+        }
         systemctl(&["daemon-reload"])?;
         systemctl(&["enable", "--now", &self.unit()])
     }
@@ -167,12 +181,27 @@ pub(super) fn read(path: &str) -> Result<String, Failure> {
 
 /// Sets one key of a file, which need not exist.
 fn write_key(path: &str, key: &str, value: Value) -> Result<(), Failure> {
+    write_keys(path, [(key, Some(value))]).map(drop)
+}
+
+/// Sets several keys of a file at once, and removes those without a value. Returns whether the file has changed.
+pub(super) fn write_keys<const N: usize>(
+    path: &str,
+    keys: [(&str, Option<Value>); N],
+) -> Result<bool, Failure> {
     let text = if Path::new(path).exists() { read(path)? } else { String::new() };
-    let mut table: Table = text.parse().map_err(at(path))?;
-    if table.insert(key.into(), value.clone()) == Some(value) {
-        return Ok(());
+    let before: Table = text.parse().map_err(at(path))?;
+    let mut table = before.clone();
+    for (key, value) in keys {
+        match value {
+            Some(value) => table.insert(key.into(), value),
+            None => table.remove(key),
+        };
     }
-    write(path, &table.to_string())
+    if table == before {
+        return Ok(false);
+    }
+    write(path, &table.to_string()).map(|()| true)
 }
 
 /// Replaces a file whole or not at all.
@@ -234,6 +263,9 @@ pub(super) fn add_key(service: HostService, (key, value): (String, Value)) -> Re
 /// The unit `ashlar-node` takes over its folders from the member's user when it starts (`packaging/prepare-node`), so
 /// after an upgrade its user changes only with its next start.
 pub(super) fn give_to(service: HostService, folder: &Path) -> Result<(), Failure> {
+    if let Some(server) = storage_pod().and(PodService::of(service)) {
+        return create_for(folder, server.user(), server.user());
+    }
     let node = (service == HostService::Node).then(|| NodeSettings::load(NODE.as_ref()).ok());
     let used = node.flatten().and_then(|node| node.data_dir.metadata().ok());
     if let Some(used) = used.filter(|used| used.uid() != 0) {
@@ -290,19 +322,13 @@ pub(super) fn node_text(
         devices.push(device);
         stores.push(store.display().to_string());
     }
-    let replication = host
-        .replication_address
-        .as_deref()
-        .filter(|other| *other != own)
-        .map_or((own, 7001), |other| (other, 7000));
-    let [primary, replication] =
-        [(own, 7000), replication].map(|(host, port)| addresses::with_port(host, port));
+    let [primary, replication] = addresses::of_node(own, host.replication_address.as_deref());
     addresses::check_free(&primary)?;
     addresses::check_free(&replication)?;
     let mut table = toml! {
         zone = zone
         node = number
-        data_dir = "/var/lib/ashlar/node"
+        data_dir = NODE_DATA
         stores = stores
         primary_address = primary
         replication_address = replication

@@ -9,6 +9,7 @@ mod defaults;
 pub mod drives;
 mod files;
 mod nodes;
+pub mod pod;
 mod refresh;
 mod report;
 pub mod secure;
@@ -102,6 +103,7 @@ fn zones(control: &ZoneClient) -> Result<Vec<String>, Failure> {
 /// # Errors
 /// If the options do not fit this host, or a step fails.
 pub fn init(zone: ZoneId, host: &HostOptions, within: Duration) -> Result<JoinedView, Failure> {
+    pod::refuse_commands()?;
     let files = HostFiles::read()?;
     let known = files.member.as_ref().map(|member| addresses::host_of(&member.listen).to_owned());
     let own = known
@@ -144,6 +146,7 @@ pub fn join(
     host: &HostOptions,
     within: Duration,
 ) -> Result<JoinedView, Failure> {
+    pod::refuse_commands()?;
     let (files, former) = (HostFiles::read()?, certificates::of_commands());
     let (enrolment, members) = if JoinToken::is_meant(given) {
         Enrolment::by_token(given, within)?

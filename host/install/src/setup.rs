@@ -302,14 +302,14 @@ pub(super) fn await_that(
     let (began, mut has_told) = (Instant::now(), false);
     while !is_so() {
         if began.elapsed() > STARTED_WITHIN {
-            let next = format!("see `journalctl -u {}`, then repeat this command", service.unit());
+            let next = format!("see `{}`, then repeat this command", service.log_command());
             return Err(refusal(FailureKind::Timeout, format!("waited in vain until {what}"))
                 .try_next(next));
         }
         if began.elapsed() > Duration::from_secs(3) && !std::mem::replace(&mut has_told, true) {
             ashlar_admin::internal::inform(&format!(
-                "waiting until {what}; `journalctl -u {}` shows its progress",
-                service.unit()
+                "waiting until {what}; `{}` shows its progress",
+                service.log_command()
             ));
         }
         std::thread::sleep(CHECK_EVERY);

@@ -1,12 +1,14 @@
 //! Gives a daemon a systemd scope. In its caller's unit it would be stopped together with the node that it flushes to.
 //!
-//! A daemon may instead run in the unit `ashlar-attach@VOLUME`, which would undo a detach.
+//! A daemon may instead run in the unit `ashlar-attach@VOLUME`, which would undo a detach. In a Kubernetes pod, a launcher
+//! takes the place of the scope (`host/kubernetes/src/driver/escape.rs`).
 
 use std::path::Path;
 use std::process::{Command, Stdio};
 
 use ashlar_admin::{Failure, FailureKind};
 use ashlar_client::daemon;
+use ashlar_host_base::daemons::DAEMON_ROOT_VARIABLE;
 
 const ARGUMENTS: [&str; 9] = [
     "--scope",
@@ -23,6 +25,11 @@ const ARGUMENTS: [&str; 9] = [
 
 /// A command whose process becomes `program`: in a scope, if this user can make one.
 pub(super) fn command(program: &Path) -> Command {
+    if std::env::var_os(DAEMON_ROOT_VARIABLE).is_some() {
+        let mut launcher = Command::new(program);
+        launcher.args(["kubernetes", "daemon", "--"]);
+        return launcher;
+    }
     let scoped = |program: &Path| {
         let mut command = Command::new("systemd-run");
         command.args(ARGUMENTS).arg(program);

@@ -1,5 +1,9 @@
 {{- $name := printf "%s-controller" .Release.Name }}
 {{- $pull := .Values.imagePullPolicy | default "IfNotPresent" }}
+{{- $cluster := include "ashlar.cluster" . }}
+{{- $hasSecret := or $cluster .Values.secret }}
+{{- $sidecars := deepCopy .Values.sidecars }}
+{{- if and $cluster .Values.cluster.healthMonitor }}{{ $_ := set $sidecars "health-monitor" .Values.cluster.healthMonitor }}{{ end }}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -30,19 +34,31 @@ spec:
         runAsUser: 65534
         fsGroup: 65534
         seccompProfile: {type: RuntimeDefault}
+      {{- if $cluster }}
+      tolerations: {{ toJson (.Values.cluster.tolerations | default list) }}
+      initContainers:
+        {{- include "ashlar.waitForZone" . | nindent 8 }}
+      {{- end }}
       containers:
         - name: driver
           image: {{ include "ashlar.image" . }}
           imagePullPolicy: {{ $pull }}
           command:
             - /usr/bin/ashlar
+            {{- if $cluster }}
+            - kubernetes
+            - driver
+            - --
+            - --socket=/csi/csi.sock
+            {{- else }}
             - csi
             - --socket=/csi/csi.sock
-            - --endpoint={{ required "endpoint is required" .Values.endpoint }}
+            - --endpoint={{ required "endpoint is required for a zone outside Kubernetes. To run the zone in pods, set cluster.enabled=true" .Values.endpoint }}
             - --project={{ .Values.project }}
             {{- if .Values.secret }}
             - --tls-dir=/secret
             - --key-file=/secret/volume.key
+            {{- end }}
             {{- end }}
           securityContext: &confined
             allowPrivilegeEscalation: false
@@ -50,7 +66,7 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: socket, mountPath: /csi}
-            {{- if .Values.secret }}
+            {{- if $hasSecret }}
             - {name: secret, mountPath: /secret, readOnly: true}
             {{- end }}
         {{- if include "ashlar.renews" . }}
@@ -74,7 +90,7 @@ spec:
             - {name: secret, mountPath: /secret, readOnly: true}
             - {name: scratch, mountPath: /tmp}
         {{- end }}
-        {{- range $sidecar, $image := .Values.sidecars }}
+        {{- range $sidecar, $image := $sidecars }}
         {{- if or (ne $sidecar "snapshotter") $.Values.snapshots }}
         - name: {{ $sidecar }}
           image: {{ $image }}
@@ -86,6 +102,9 @@ spec:
             {{- if and (eq $sidecar "provisioner") (include "ashlar.capacity" $) }}
             - --enable-capacity
             - --capacity-ownerref-level=2
+            {{- end }}
+            {{- if eq $sidecar "health-monitor" }}
+            - --list-volumes-interval=1m
             {{- end }}
             {{- if and (eq $sidecar "resizer") (semverCompare "<1.32.0-0" $.Capabilities.KubeVersion.Version) }}
             # Such an API server drops the fields that this feature needs, and expansions would hang.
@@ -107,7 +126,12 @@ spec:
         {{- end }}
       volumes:
         - {name: socket, emptyDir: {}}
-        {{- if .Values.secret }}
+        {{- if $cluster }}
+        - name: secret
+          projected:
+            defaultMode: 0440
+            {{- include "ashlar.driverSecrets" . | nindent 12 }}
+        {{- else if .Values.secret }}
         - {name: scratch, emptyDir: {medium: Memory}}
         - name: secret
           secret: {secretName: {{ .Values.secret }}, defaultMode: 0440}

@@ -7,6 +7,8 @@ spec:
   attachRequired: true
   fsGroupPolicy: File
   storageCapacity: {{ include "ashlar.capacity" . | default "false" }}
+{{- $hasDefault := false }}
+{{- range .Values.storageClasses }}{{ if hasKey (. | default dict) "default" }}{{ $hasDefault = true }}{{ end }}{{ end }}
 {{- range $name, $given := .Values.storageClasses }}
 {{- $class := $given | default dict }}
 ---
@@ -14,7 +16,7 @@ apiVersion: storage.k8s.io/v1
 kind: StorageClass
 metadata:
   name: {{ $name }}
-  {{- if eq (toString $class.default) "true" }}
+  {{- if or (eq (toString $class.default) "true") (and (include "ashlar.cluster" $) (eq $name "ashlar") (not $hasDefault)) }}
   annotations: {storageclass.kubernetes.io/is-default-class: "true"}
   {{- end }}
 provisioner: csi.ashlar.dev

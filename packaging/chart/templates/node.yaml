@@ -1,5 +1,6 @@
 {{- $name := printf "%s-node" .Release.Name }}
 {{- $pull := .Values.imagePullPolicy | default "IfNotPresent" }}
+{{- $cluster := include "ashlar.cluster" . }}
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -21,6 +22,36 @@ spec:
       nodeSelector: {{ toJson .Values.nodeSelector }}
       tolerations:
         - operator: Exists
+      {{- if $cluster }}
+      initContainers:
+        {{- include "ashlar.waitForZone" . | nindent 8 }}
+      containers:
+        # It starts each attach daemon outside this container, from a copy of the binary in the host's folder.
+        - name: driver
+          {{- include "ashlar.container" . | nindent 10 }}
+          securityContext: {privileged: true}
+          env:
+            - {name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+            - {name: ASHLAR_KUBELET_DIR, value: {{ quote .Values.kubeletDir }}}
+          command:
+            - /usr/bin/ashlar
+            - kubernetes
+            - driver
+            - {{ printf "--state-dir=%s/plugin" .Values.cluster.dataDir | quote }}
+            - --
+            - {{ printf "--socket=%s/plugins/csi.ashlar.dev/csi.sock" .Values.kubeletDir | quote }}
+            - --node-name=$(NODE)
+            - --timeout=60
+          ports:
+            - {name: client-metrics, containerPort: 7181}
+          volumeMounts:
+            - {name: secret, mountPath: /secret, readOnly: true}
+            - {name: kubelet, mountPath: {{ quote .Values.kubeletDir }}, mountPropagation: Bidirectional}
+            - {name: state, mountPath: {{ printf "%s/plugin" .Values.cluster.dataDir | quote }}, mountPropagation: Bidirectional}
+            - {name: roots, mountPath: /roots}
+            - {name: devices, mountPath: /dev}
+            - {name: cgroups, mountPath: /host-cgroups}
+      {{- else }}
       initContainers:
         - name: wait-for-package
           image: {{ include "ashlar.image" . }}
@@ -65,6 +96,7 @@ spec:
             - {name: secret, mountPath: /secret, readOnly: true}
             - {name: host, mountPath: /host}
           {{- end }}
+      {{- end }}
         - name: registrar
           image: {{ .Values.registrar }}
           imagePullPolicy: {{ $pull }}
@@ -85,7 +117,22 @@ spec:
           hostPath: {path: {{ .Values.kubeletDir }}/plugins/csi.ashlar.dev, type: DirectoryOrCreate}
         - name: registry
           hostPath: {path: {{ .Values.kubeletDir }}/plugins_registry, type: Directory}
-        {{- if .Values.secret }}
+        {{- if $cluster }}
+        - name: secret
+          projected:
+            defaultMode: 0400
+            {{- include "ashlar.driverSecrets" . | nindent 12 }}
+        - name: kubelet
+          hostPath: {path: {{ quote .Values.kubeletDir }}, type: Directory}
+        - name: state
+          hostPath: {path: {{ printf "%s/plugin" .Values.cluster.dataDir | quote }}, type: DirectoryOrCreate}
+        - name: roots
+          hostPath: {path: {{ printf "%s/roots" .Values.cluster.dataDir | quote }}, type: DirectoryOrCreate}
+        - name: devices
+          hostPath: {path: /dev, type: Directory}
+        - name: cgroups
+          hostPath: {path: /sys/fs/cgroup, type: Directory}
+        {{- else if .Values.secret }}
         - name: secret
           secret: {secretName: {{ .Values.secret }}}
         - name: host

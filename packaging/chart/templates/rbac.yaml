@@ -15,6 +15,9 @@ rules:
   - {apiGroups: [""], resources: [persistentvolumeclaims/status], verbs: [patch]}
   - {apiGroups: [""], resources: [nodes, pods], verbs: [get, list, watch]}
   - {apiGroups: [""], resources: [events], verbs: [create, update, patch]}
+  {{- if and (include "ashlar.cluster" .) .Values.cluster.healthMonitor }}
+  - {apiGroups: [""], resources: [events], verbs: [get, list, watch]}
+  {{- end }}
   - {apiGroups: [storage.k8s.io], resources: [storageclasses, csinodes, volumeattributesclasses], verbs: [get, list, watch]}
   - {apiGroups: [storage.k8s.io], resources: [volumeattachments], verbs: [get, list, watch, patch]}
   - {apiGroups: [storage.k8s.io], resources: [volumeattachments/status], verbs: [patch]}
@@ -43,13 +46,4 @@ rules:
   {{- if include "ashlar.renews" . }}
   - {apiGroups: [""], resources: [secrets], resourceNames: [{{ quote .Values.secret }}], verbs: [patch]}
   {{- end }}
-{{- range $kind := list "ClusterRole" "Role" }}
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: {{ $kind }}Binding
-metadata:
-  name: {{ $name }}
-roleRef: {apiGroup: rbac.authorization.k8s.io, kind: {{ $kind }}, name: {{ $name }}}
-subjects:
-  - {kind: ServiceAccount, name: {{ $name }}, namespace: {{ $.Release.Namespace }}}
-{{- end }}
+{{- include "ashlar.bindings" (dict "name" $name "namespace" .Release.Namespace) }}

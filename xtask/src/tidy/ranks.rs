@@ -19,7 +19,7 @@ const RANKS: &[&[&str]] = &[
     &["host-base"],
     &["host", "chaos", "sim"],
     &["install", "doctor", "containers", "dev"],
-    &["cli-base", "tests"],
+    &["kubernetes", "cli-base", "tests"],
     &["tool-commands"],
     &["cli"],
 ];

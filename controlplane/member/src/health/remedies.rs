@@ -53,6 +53,16 @@ impl Remedy {
             return self.steps.push(step);
         };
         let (place, title) = (quoted(&drive.mount_point), drive_title(drive, host));
+        if node.in_pod {
+            // In a container, a drive that is not mounted looks like an empty folder, so the faults cannot be told apart.
+            self.steps.push(format!(
+                "mount the drive at {place} of {host}; then delete the storage pod on {host}"
+            ));
+            return self.otherwise.push(format!(
+                "If the drive is dead, first mount an empty file system there, and create the folder {} in it",
+                quoted(&drive.folder)
+            ));
+        }
         let restart = format!("systemctl restart {}", unit_of(node));
         let adopt = format!("on {host}, run `ashlar drive replace {place}`");
         let replace = format!(
@@ -115,11 +125,22 @@ impl Remedy {
         if !is_installed {
             return self.steps.push(format!("start {}", processes.join(", ")));
         }
-        let restart = format!("on {name}, run `systemctl restart {}`", processes.join(" "));
+        let is_in_pod = host.nodes.iter().any(|node| node.in_pod);
+        let restart = match is_in_pod {
+            true => format!(
+                "see why the storage pod on {name} is not ready, with `kubectl describe pod`"
+            ),
+            false => format!("on {name}, run `systemctl restart {}`", processes.join(" ")),
+        };
         if is_off(host) {
             self.steps.push(format!("power on {name}, or reconnect it to the network"));
             self.otherwise.push(format!("If it is running, then {restart}"));
             self.otherwise.push(format!("If it is lost for good, run `ashlar host retire {name}`"));
+        } else if is_in_pod {
+            self.steps.push(restart);
+            self.otherwise.push(format!(
+                "If {name} has no storage pod, give its Kubernetes node the label back"
+            ));
         } else {
             self.steps.push(restart);
             let units = processes.join(" -u ");

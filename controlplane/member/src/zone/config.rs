@@ -22,6 +22,8 @@ pub struct ProcessConfig {
     pub check_location: Option<ValueCheck>,
     /// Checks the address of a listener as the process will.
     pub check_listener: Option<ValueCheck>,
+    /// It runs in a storage pod of the Helm chart, and so do all members and nodes of its zone.
+    pub is_in_pod: bool,
 }
 
 /// What a member knows of the settings beyond the committed state.

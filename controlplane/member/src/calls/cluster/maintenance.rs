@@ -14,7 +14,7 @@ use ashlar_controlplane_core::state::command::ZoneAction;
 use ashlar_controlplane_core::state::settings::{MaintenanceRecord, SettingChange};
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
-use ashlar_types::NodeId;
+use ashlar_types::{ChunkConfig, NodeId};
 use std::collections::BTreeSet;
 
 const MAINTENANCE_MILLIS_MAX: u64 = 7 * 24 * 3_600_000;
@@ -26,7 +26,29 @@ pub(crate) fn check_stop(
     request: &v1::CheckStopRequest,
 ) -> Result<CallStep, ApiError> {
     let problems = problems_without(zone, now, &request.nodes, &request.members)?;
-    Ok(CallStep::Done(Reply::CheckStop(v1::CheckStopResponse { problems, revision: None })))
+    let replicas_behind = Some(replicas_behind(zone, now, &request.nodes)?);
+    let response = v1::CheckStopResponse { problems, revision: None, replicas_behind };
+    Ok(CallStep::Done(Reply::CheckStop(response)))
+}
+
+/// Counts the replicas of these nodes that their chunks are missing. A replica that is only being moved here does not
+/// count, because its chunk has enough others.
+fn replicas_behind(zone: &Zone, now: Now, nodes: &[u32]) -> Result<u32, ApiError> {
+    let nodes: BTreeSet<NodeId> = nodes.iter().copied().map(NodeId).collect();
+    let lead = lead_for_leaving(zone, now, nodes.first().copied().unwrap_or(NodeId(0)))?;
+    let is_missed = |node: NodeId, config: &ChunkConfig| {
+        // An idle chunk still lists a replica as in sync whose store is gone.
+        let usable = config.in_sync.iter().filter(|replica| {
+            !zone.state.is_store_gone(**replica)
+                && !lead.seen.reports_unusable(config.chunk, **replica, config.epoch)
+        });
+        usable.clone().count() < config.copies_wanted.into()
+            && usable.clone().all(|replica| replica.node != node)
+    };
+    let behind_on = |node: NodeId| {
+        zone.state.configs_of_node(node).filter(|config| is_missed(node, config)).count()
+    };
+    Ok(u32::try_from(nodes.into_iter().map(behind_on).sum::<usize>()).unwrap_or(u32::MAX))
 }
 
 fn problems_without(

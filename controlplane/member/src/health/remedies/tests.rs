@@ -125,3 +125,25 @@ fn without_reports_the_steps_of_two_dead_nodes_name_their_nodes() {
         "{remedy}"
     );
 }
+
+#[test]
+fn no_remedy_for_a_pod_names_a_command_of_the_package() {
+    let faults: [fn(&mut v1::Node); 4] = [
+        |node| stop(node, v1::NodeAbsence::Refusing),
+        |node| stop(node, v1::NodeAbsence::Silent),
+        |node| fail_drive(node, StoreFault::Blank),
+        |node| fail_drive(node, StoreFault::Broken),
+    ];
+    for fault in faults {
+        let mut status = zone();
+        status.nodes.iter_mut().for_each(|node| node.in_pod = true);
+        status.nodes[4..].iter_mut().for_each(fault);
+        status.members[2].reachable = false;
+        let (_, remedy) = only_advice(&status);
+        assert!(remedy.contains("storage pod on h3"), "{remedy}");
+        assert!(
+            ["systemctl", "journalctl", "ashlar drive"].iter().all(|it| !remedy.contains(it)),
+            "{remedy}"
+        );
+    }
+}

@@ -1,0 +1,105 @@
+//! Keeps the zone and the host's files in step with the addresses of the members, also if all have changed at once.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use ashlar_admin::Failure;
+use ashlar_admin::connect::client_token;
+use ashlar_host_core::formation::{HostNotes, member_moves};
+use ashlar_install::pod::{self, PodFiles, PodService};
+use ashlar_proto::v1;
+
+use super::StoragePod;
+use super::zone::{self, ZoneSurvey};
+
+/// A member without a leader takes new addresses at once, although it refuses the call.
+const TOLD_WITHIN: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Default)]
+pub(super) struct MemberTracker {
+    /// A member without a leader lists these addresses already, but forgets them unless the zone commits them.
+    uncommitted: BTreeMap<u64, SocketAddr>,
+    /// The members that the node is known to have heard of.
+    known_to_node: Vec<String>,
+}
+
+impl StoragePod {
+    /// Returns the zone if it has a leader.
+    pub(super) fn follow_members(
+        &mut self,
+        files: &PodFiles,
+        notes: &HostNotes,
+    ) -> Result<ZoneSurvey, Failure> {
+        if self.members.known_to_node.is_empty() {
+            self.members.known_to_node.clone_from(&files.members);
+        }
+        if files.member.is_some() {
+            let moved = self.tell_own_member(notes);
+            self.log.note("tell the zone of the members' new addresses", moved);
+        }
+        let with_member = notes.values().filter(|note| note.member.is_some());
+        let mut candidates =
+            Vec::from_iter(with_member.map(|note| pod::member_address(note.address)));
+        let others = files.members.iter().filter(|address| !candidates.contains(address));
+        candidates.extend(Vec::from_iter(others.cloned()));
+        let zone = ZoneSurvey::take(zone::client(&candidates)?)?;
+        let addresses = zone.addresses();
+        pod::set_members(&addresses)?;
+        let is_up = zone.node(files.node).is_some_and(|node| node.state() == v1::NodeState::Up);
+        let is_lost = !self.members.known_to_node.iter().any(|known| addresses.contains(known));
+        if is_lost && !is_up {
+            tracing::info!("restarting the node, which knows none of the members' new addresses");
+            self.servers.restart(PodService::Node);
+        }
+        if is_lost || is_up {
+            self.members.known_to_node = addresses;
+        }
+        if let Some(own) = files.member.filter(|own| zone.members.iter().all(|it| it.id != *own)) {
+            tracing::info!(member = own, "the zone has removed this host's member; stopping it");
+            self.servers.member.stop();
+            pod::shelve_member(own)?;
+        }
+        Ok(zone)
+    }
+
+    /// Each pod tells its own member, because members that have all moved cannot tell each other.
+    pub(super) fn tell_own_member(&mut self, notes: &HostNotes) -> Result<(), Failure> {
+        let Some(own) = self.addresses else { return Ok(()) };
+        let control = zone::client(&[pod::member_address(own.primary)])?.with_timeout(TOLD_WITHIN);
+        let request = v1::ListMembersRequest {
+            consistency: v1::Consistency::Stale.into(),
+            ..Default::default()
+        };
+        let v1::ListMembersResponse { zone, members, .. } =
+            control.ask("list the members", &request)?;
+        let parsed = |member: &v1::Member| Some((member.id, member.address.parse().ok()?));
+        let mut listed: BTreeMap<u64, SocketAddr> = members.iter().filter_map(parsed).collect();
+        let moves = member_moves(&listed, notes, pod::MEMBER_PORT);
+        if moves.is_empty() && self.members.uncommitted.is_empty() {
+            return Ok(());
+        }
+        self.members.uncommitted.extend(&moves);
+        listed.extend(moves);
+        let new = listed.iter().filter(|(member, _)| self.members.uncommitted.contains_key(member));
+        let addresses =
+            Vec::from_iter(new.map(|(member, at)| v1::MemberAddress {
+                member: *member,
+                address: at.to_string(),
+            }));
+        if !addresses.is_empty() {
+            let request = v1::MoveMembersRequest {
+                zone,
+                addresses,
+                client_token: client_token(),
+                dry_run: false,
+            };
+            let all = Vec::from_iter(listed.values().map(ToString::to_string));
+            control
+                .ask("move members", &request)
+                .or_else(|_| control.at(&all).ask("move members", &request))?;
+        }
+        self.members.uncommitted.clear();
+        Ok(())
+    }
+}
