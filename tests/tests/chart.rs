@@ -1,4 +1,5 @@
-//! The Helm chart as it is rendered, and its script that renews the secret (docs/use/kubernetes.md). No Kubernetes runs.
+//! The Helm chart as it is rendered, and its script that renews the secret (docs/use/kubernetes-driver.md).
+//! `containers/kubernetes.rs` installs the chart, and runs its pods.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests panic on failure")]
 
 use std::fs;
@@ -13,14 +14,20 @@ use serde_json::Value;
 
 const WITHIN: Duration = Duration::from_secs(120);
 
-/// With single blanks for all white space.
 fn render(version: &str, values: &str) -> String {
+    try_render(version, values).unwrap()
+}
+
+/// With single blanks for all white space. The error is what Helm has printed.
+fn try_render(version: &str, values: &str) -> Result<String, String> {
     let mut helm = Command::new("helm");
     helm.args(["template", "ashlar", "packaging/chart", "--kube-version", version]);
     helm.args(["--set", "image=ashlar,endpoint=127.0.0.1:7100", "--set", values]);
     let output = helm.current_dir(binary::repository()).output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).unwrap().split_whitespace().collect::<Vec<_>>().join(" ")
+    if !output.status.success() {
+        return Err(String::from_utf8_lossy(&output.stderr).into_owned());
+    }
+    Ok(String::from_utf8(output.stdout).unwrap().split_whitespace().collect::<Vec<_>>().join(" "))
 }
 
 /// The version of Kubernetes, values, what the result has, and what it lacks.
@@ -140,4 +147,64 @@ fn a_certificate_that_is_due_is_written_back_unless_the_secret_has_changed() {
         assert_eq!((&expected, terms(&new).public_key), (&old, terms(&old).public_key));
         (terms(&new).expires_millis > terms(&old).expires_millis).then_some(())
     });
+}
+
+const ZONE_IN_PODS: &str = "endpoint=,cluster.enabled=true";
+
+#[test]
+fn the_values_of_a_zone_in_pods_reach_their_places() {
+    if !needs::has_all("chart", &[Need::Tool("helm")]) {
+        return;
+    }
+    let plain = render("1.34.0", ZONE_IN_PODS);
+    for words in
+        ["is-default-class", "--node-selector=ashlar.dev/storage=true", "name: health-monitor"]
+    {
+        assert!(plain.contains(words), "no {words} in {plain}");
+    }
+    for words in ["nsenter", "name: renewer", "PodMonitor", "--capacity="] {
+        assert!(!plain.contains(words), "{words} in {plain}");
+    }
+    let values = "cluster.nodeSelector.disk=true,cluster.drives={/mnt/a b},cluster.capacity=1000000000000,\
+        cluster.replicationNetwork=10.2.0.0/24,cluster.prometheusOperator=true,storageClasses.ashlar.default=false";
+    let text = render("1.29.0", &format!("{ZONE_IN_PODS},{values}"));
+    for words in [
+        r#""--node-selector=disk=true""#,
+        r#"nodeSelector: {"disk":"true"}"#,
+        r#""--drive=/mnt/a b""#,
+        r#"hostPath: {path: "/mnt/a b", type: Directory}"#,
+        "--capacity=1000000000000",
+        "--replication-network=10.2.0.0/24",
+        "alert: AshlarNoLeader",
+    ] {
+        assert!(text.contains(words), "no {words} in {text}");
+    }
+    assert!(!text.contains("is-default-class") && !text.contains("ashlar.dev/storage"), "{text}");
+}
+
+#[test]
+fn values_with_which_a_zone_in_pods_would_be_unsafe_are_refused() {
+    if !needs::has_all("chart", &[Need::Tool("helm")]) {
+        return;
+    }
+    for (values, words) in [
+        ("endpoint=10.0.0.1:7100", "give only one of the two"),
+        ("cluster.tolerations[0].operator=Exists", "would let every drain pass"),
+        ("cluster.drive={/mnt/a}", "cluster.drive is not a value"),
+        ("cluster.drives=/mnt/a", "must be a list"),
+        ("cluster.drives={/mnt/a,/mnt/a}", "must be different folders"),
+        ("cluster.dataDir=data", "must be the full path"),
+        ("cluster.initialNodes=0", "a number from 1"),
+    ] {
+        let said = try_render("1.34.0", &format!("{ZONE_IN_PODS},{values}")).unwrap_err();
+        assert!(said.contains(words), "{values}: {said}");
+    }
+}
+
+/// Helm reads no file outside a chart, and warns of each symbolic link.
+#[test]
+fn the_chart_has_a_copy_of_the_present_alert_rules() {
+    let [rules, copy] = ["monitor/alerts.yml", "packaging/chart/files/alerts.yml"];
+    let read = |file| fs::read(binary::repository().join(file)).unwrap();
+    assert!(read(rules) == read(copy), "run: cp {rules} {copy}");
 }

@@ -8,6 +8,7 @@
 
 mod docker;
 mod file_systems;
+mod kubernetes;
 mod migration;
 mod orders;
 mod sources;

@@ -42,6 +42,8 @@ struct HostSurvey {
     aliases: HostAliases,
     /// A host with a node or member has reported the name that the operator gave.
     is_reported: bool,
+    /// The hosts are storage pods, which get new certificates whenever their addresses change.
+    has_pods: bool,
     /// Those of hosts with the nodes and members that stay.
     others: HostAliases,
     /// The certificates of these nodes and members.
@@ -65,9 +67,11 @@ impl HostSurvey {
 
     fn add_certificates(
         &mut self,
-        holders: Vec<v1::CertificateHolder>,
+        mut holders: Vec<v1::CertificateHolder>,
         own: &str,
     ) -> Result<(), Failure> {
+        // Such a certificate names a former address, which may be another host's by now. Elsewhere it may be a namesake's.
+        holders.retain(|one| !(self.has_pods && one.state() == v1::CertificateState::Superseded));
         let (host, mut namesakes) = (&self.plan.host.clone(), BTreeSet::new());
         let unclear =
             |why| refusal(FailureKind::Conflict, host, why).try_next("give the host's address");
@@ -325,6 +329,7 @@ impl Admin {
             ));
         }
         for node in self.nodes_of(zone).await? {
+            survey.has_pods |= node.in_pod;
             let at = [host_of(&node.primary_address).to_owned()].into();
             if survey.add_server(&Subject::node(zone, node.id), at) {
                 survey.plan.nodes.push(RetiredServer { zone: zone.to_owned(), number: node.id });

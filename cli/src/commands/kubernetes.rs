@@ -83,9 +83,9 @@ pub(crate) fn run(command: KubernetesCommand) -> Result<(), Failure> {
         }
         KubernetesCommand::Ready { guard } => {
             let pod = if guard { ReadinessOf::Guard } else { ReadinessOf::Storage };
-            storage::check_ready(pod).map_or(Ok(()), |problem| {
-                Err(Failure::new(FailureKind::Error, "this host is not ready").because(problem))
-            })
+            // A list of events shows only the first line of a probe's output.
+            storage::check_ready(pod)
+                .map_or(Ok(()), |problem| Err(Failure::new(FailureKind::Error, problem)))
         }
         KubernetesCommand::Driver { state_dir, metrics_port, arguments } => {
             logging::start("info");

@@ -41,11 +41,11 @@ pub(super) fn run(
         client_token: client_token(),
         dry_run: false,
     };
-    // Members without a leader refuse the call, but use the addresses to elect one.
+    // Every member is told. Those that reach no leader refuse the call, but use the addresses to find or elect one.
     let is_done = |address: &String| {
         ZoneClient::of(vec![address.clone()]).with_timeout(TOLD_WITHIN).ask(WHAT, &request).is_ok()
     };
-    if !new.iter().any(is_done) {
+    if control.endpoints().iter().filter(|address| is_done(address)).count() == 0 {
         control.ask(WHAT, &request)?;
     }
     Ok((control, request.zone))

@@ -3,7 +3,7 @@
 //! Every call gets exactly one reply: at once, when its entry is applied, when its attachment is adopted, at its
 //! deadline, or when this member steps down. `table.rs` names the handlers.
 
-use crate::calls::cluster::addresses::move_without_leader;
+use crate::calls::cluster::addresses::move_before_commit;
 use crate::calls::commit::{answered, continue_call};
 use crate::calls::volumes::attachments::commit_fence_declaration;
 use crate::cells::check_cell;
@@ -49,7 +49,7 @@ impl Member {
             return refuse(call, api_error::deadline_passed_before_start(), out);
         }
         if let Request::MoveMembers(request) = &request {
-            move_without_leader(&mut self.zone, request);
+            move_before_commit(&mut self.zone, request);
         }
         if !self.zone.is_serving() && !request.may_be_stale() {
             return refuse(call, self.zone.not_leader(), out);

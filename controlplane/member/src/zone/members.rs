@@ -32,7 +32,7 @@ const EXPECTED_BACK: Duration = Duration::from_secs(5);
 pub(crate) struct LocalMembership {
     /// Addresses of members that are known only from their own messages.
     heard: BTreeMap<u64, String>,
-    /// Addresses that an operator has given while no leader was known, until they are committed.
+    /// Addresses that an operator has given while this member could reach no leader, until they are committed.
     moved: BTreeMap<u64, String>,
     /// What other members run, and whether they belong to another installation.
     peer_builds: BTreeMap<u64, (v1::Build, bool)>,
@@ -300,6 +300,11 @@ impl Zone {
     pub(crate) fn assume_addresses(&mut self, addresses: BTreeMap<u64, String>) {
         self.membership.members_due |= addresses != self.members().addresses;
         self.membership.moved = addresses;
+    }
+
+    /// Whether this member dials another at an address that is not committed.
+    pub(crate) fn has_assumed_address(&self, member: u64) -> bool {
+        self.membership.moved.contains_key(&member)
     }
 
     fn last_faults(&self) -> BTreeMap<String, u64> {

@@ -22,6 +22,7 @@ const ZONE: &str = "a";
 const MEMBERS_WANTED: usize = 3;
 /// The timeout of each call of a join.
 const CALL_WITHIN: Duration = Duration::from_secs(20);
+const RETRY_AFTER: Duration = Duration::from_secs(5);
 /// The zone's settings for the listeners of metrics and the console, with the ports that the chart names.
 const HTTP_LISTENERS: [(&str, u16); 2] = [("member.http_listen", 7180), ("node.http_listen", 7080)];
 
@@ -115,9 +116,11 @@ impl StoragePod {
         let files = PodFiles::read()?;
         let has_expired =
             [pod::commands_tls_folder(), PodService::Node.tls_folder()].map(zone::has_expired);
-        // A host that is being retired must not come back.
-        let stays =
-            |zone: &&ZoneSurvey| zone.node(files.node).is_some_and(|node| node.drain.is_none());
+        // A host that is being retired must not come back. And a join waits for the node, which would hold up the rounds.
+        let stays = |zone: &&ZoneSurvey| {
+            zone.node(files.node)
+                .is_some_and(|node| node.drain.is_none() && node.state() == v1::NodeState::Up)
+        };
         let is_needed = zone.filter(stays).is_some_and(|zone| {
             let has_moved = self.addresses.is_some_and(|now| now.primary != membership.address);
             has_moved || (files.member.is_none() && zone.members.len() < MEMBERS_WANTED)
@@ -143,7 +146,11 @@ impl StoragePod {
             Membership::read()?.map(|joined| joined.installation).unwrap_or_default();
         *registry = self.write_note(&PodFiles::read()?, &installation)?;
         registry.end_turn(&self.api, &self.host)?;
-        outcome
+        // A host whose join keeps failing must leave the turn to others.
+        outcome.inspect_err(|failure| {
+            self.obstacle.set_while_unready(&crate::one_line(failure));
+            std::thread::sleep(RETRY_AFTER);
+        })
     }
 
     fn install(&self, addresses: HostAddresses, token: Option<&str>) -> Result<(), Failure> {

@@ -14,10 +14,19 @@ use crate::api::variable;
 
 /// Kubernetes forgets an event after an hour, so a lasting problem is posted again.
 const REPEAT_EVERY: Duration = Duration::from_secs(30 * 60);
+/// A check is posted once it has failed for this long. A new leader fails some until it has heard of all nodes.
+const POST_AFTER: Duration = Duration::from_secs(8);
 
-/// For each check that has failed, its last posted outcome and the time of that event.
+/// The checks that fail, by their codes.
 #[derive(Debug, Default)]
-pub(super) struct HealthEvents(BTreeMap<String, (v1::HealthOutcome, Instant)>);
+pub(super) struct HealthEvents(BTreeMap<String, FailingCheck>);
+
+#[derive(Debug)]
+struct FailingCheck {
+    since: Instant,
+    /// The outcome in its last event, and the time of that event.
+    posted: Option<(v1::HealthOutcome, Instant)>,
+}
 
 impl StoragePod {
     pub(super) fn post_health(&mut self, zone: &ZoneSurvey) -> Result<(), Failure> {
@@ -26,23 +35,22 @@ impl StoragePod {
         checks.retain(|check| {
             check.outcome() != v1::HealthOutcome::Ok && !check.risk && !check.muted
         });
-        for check in &checks {
-            let is_known = |(outcome, at): &(v1::HealthOutcome, Instant)| {
-                *outcome == check.outcome() && at.elapsed() < REPEAT_EVERY
+        let mut before = std::mem::take(&mut self.leader.events.0);
+        for check in checks {
+            let new = || FailingCheck { since: Instant::now(), posted: None };
+            let mut failing = before.remove(&check.code).unwrap_or_else(new);
+            let is_known = |(outcome, at): (v1::HealthOutcome, Instant)| {
+                outcome == check.outcome() && at.elapsed() < REPEAT_EVERY
             };
-            if !self.leader.events.0.get(&check.code).is_some_and(is_known) {
+            if failing.since.elapsed() > POST_AFTER && !failing.posted.is_some_and(is_known) {
                 let message = format!("{}; {}. Next: {}", check.cause, check.effect, check.remedy);
                 self.post_event("Warning", &check.code, &message)?;
-                self.leader.events.0.insert(check.code.clone(), (check.outcome(), Instant::now()));
+                failing.posted = Some((check.outcome(), Instant::now()));
             }
+            self.leader.events.0.insert(check.code, failing);
         }
-        let mut passed = Vec::from_iter(self.leader.events.0.keys().cloned());
-        passed.retain(|code| checks.iter().all(|check| check.code != *code));
-        for code in passed {
-            self.post_event("Normal", &code, "the check passes again")?;
-            self.leader.events.0.remove(&code);
-        }
-        Ok(())
+        before.retain(|_, passed| passed.posted.is_some());
+        before.keys().try_for_each(|code| self.post_event("Normal", code, "the check passes again"))
     }
 
     fn post_event(&self, kind: &str, reason: &str, message: &str) -> Result<(), Failure> {

@@ -1,6 +1,6 @@
 //! Keeps the zone and the host's files in step with the addresses of the members, also if all have changed at once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -39,17 +39,19 @@ impl StoragePod {
             self.log.note("tell the zone of the members' new addresses", moved);
         }
         let with_member = notes.values().filter(|note| note.member.is_some());
-        let mut candidates =
-            Vec::from_iter(with_member.map(|note| pod::member_address(note.address)));
-        let others = files.members.iter().filter(|address| !candidates.contains(address));
-        candidates.extend(Vec::from_iter(others.cloned()));
+        let noted = with_member.map(|note| pod::member_address(note.address));
+        let mut seen = BTreeSet::new();
+        let candidates = Vec::from_iter(
+            noted.chain(files.members.clone()).filter(|address| seen.insert(address.clone())),
+        );
         let zone = ZoneSurvey::take(zone::client(&candidates)?)?;
         let addresses = zone.addresses();
         pod::set_members(&addresses)?;
         let is_up = zone.node(files.node).is_some_and(|node| node.state() == v1::NodeState::Up);
-        let is_lost = !self.members.known_to_node.iter().any(|known| addresses.contains(known));
+        let mut running = zone.members.iter().filter(|member| member.reachable || member.leader);
+        let is_lost = !running.any(|member| self.members.known_to_node.contains(&member.address));
         if is_lost && !is_up {
-            tracing::info!("restarting the node, which knows none of the members' new addresses");
+            tracing::info!("restarting the node, which knows the address of no running member");
             self.servers.restart(PodService::Node);
         }
         if is_lost || is_up {

@@ -80,9 +80,11 @@ pub(super) fn serve(obstacle: Obstacle, servers: Servers) -> Result<(), Failure>
     supervised::spawn("judge", move || {
         loop {
             let (judged, obstacle) = (Instant::now(), lock(&obstacle.0).clone());
-            let problem = obstacle
-                .or_else(|| servers.crashing())
-                .or_else(|| own_problem().unwrap_or_else(explain));
+            let problem = obstacle.or_else(|| {
+                let problems =
+                    own_problem().unwrap_or_else(explain).into_iter().chain(servers.crashing());
+                problems.reduce(|first, second| format!("{first}; {second}"))
+            });
             let mut verdict = lock(&same);
             let last_ready = problem.is_none().then_some(judged).or(verdict.last_ready);
             *verdict = Verdict { problem, judged, last_ready };

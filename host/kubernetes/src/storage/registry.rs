@@ -131,12 +131,18 @@ impl Registry {
     /// Takes the turn to found or join the zone, unless the registry has changed since it was read. Hosts that joined at
     /// once could choose the same node number, or add a fourth member.
     pub(super) fn take_turn(&mut self, api: &KubernetesApi, host: &str) -> Result<(), Failure> {
+        let waits = |other: &str| {
+            Failure::new(FailureKind::Unavailable, "join the zone yet")
+                .because(format!("hosts join one at a time, and it is the turn of {other}"))
+        };
         if let Some(other) = self.turn_holder().filter(|holder| *holder != host) {
-            return Err(Failure::new(FailureKind::Unavailable, "join the zone yet")
-                .because(format!("hosts join one at a time, and it is the turn of {other}")));
+            return Err(waits(other));
         }
         let turn = format!("{host} {}", unix_millis() + TURN_MILLIS);
-        api.update(&mut self.secret, [(TURN.to_owned(), Some(turn))])
+        match api.update(&mut self.secret, [(TURN.to_owned(), Some(turn))]) {
+            Err(failure) if failure.kind() == FailureKind::Conflict => Err(waits("another host")),
+            taken => taken,
+        }
     }
 
     fn turn_holder(&self) -> Option<&str> {

@@ -18,6 +18,27 @@
 {{- end }}
 {{- if ne (len (uniq $folders)) (len $folders) }}{{ fail "kubeletDir, cluster.dataDir and each of cluster.drives must be different folders" }}{{ end }}
 {{- if hasPrefix (printf "%s/" .Values.kubeletDir) $cluster.dataDir }}{{ fail "cluster.dataDir must not be inside kubeletDir" }}{{ end }}
+{{- /* A `helm upgrade` that leaves the user's values out falls back to the defaults. `helm template` finds nothing here. */}}
+{{- $registry := lookup "v1" "Secret" .Release.Namespace (printf "%s-zone" .Release.Name) }}
+{{- $dataDir := dig "metadata" "annotations" "ashlar.dev/data-dir" $cluster.dataDir $registry }}
+{{- if and (dig "data" "installation" "" $registry) (ne $dataDir $cluster.dataDir) }}
+{{- fail (printf "cluster.dataDir cannot change, because the zone's data is in %s. Give that value again" $dataDir) }}
+{{- end }}
+{{- $labels := include "ashlar.storageNodes" . | fromJson }}
+{{- $former := dig "spec" "template" "spec" "nodeSelector" $labels (lookup "apps/v1" "DaemonSet" .Release.Namespace (printf "%s-storage" .Release.Name)) }}
+{{- if ne (toJson $former) (toJson $labels) }}
+{{- range (lookup "v1" "Node" "" "").items }}
+{{- $has := .metadata.labels | default dict }}
+{{- $matches := dict }}
+{{- range $name, $selector := dict "before" $former "after" $labels }}
+{{- $_ := set $matches $name true }}
+{{- range $key, $value := $selector }}{{ if ne (get $has $key) $value }}{{ $_ := set $matches $name false }}{{ end }}{{ end }}
+{{- end }}
+{{- if and $matches.before (not $matches.after) }}
+{{- fail (printf "the new cluster.nodeSelector would stop the storage pod of %s. Give the former value %s again, or first give all storage nodes the new labels" .metadata.name (toJson $former)) }}
+{{- end }}
+{{- end }}
+{{- end }}
 {{- range $cluster.tolerations }}
 {{- if or (not .key) (eq (toString .key) "node.kubernetes.io/unschedulable") }}
 {{- fail "each of cluster.tolerations needs the key of a taint: a guard pod that tolerates a cordoned node would let every drain pass" }}

@@ -136,6 +136,8 @@ apiVersion: v1
 kind: Secret
 metadata:
   name: {{ $.Release.Name }}-{{ . }}
-  annotations: {helm.sh/resource-policy: keep}
+  annotations:
+    helm.sh/resource-policy: keep
+    ashlar.dev/data-dir: {{ quote $cluster.dataDir }}
 {{- end }}
 {{- end }}

@@ -90,10 +90,20 @@ pub(crate) fn move_members(
     })
 }
 
-/// Members that have all moved can elect no leader to commit that.
-pub(crate) fn move_without_leader(zone: &mut Zone, request: &v1::MoveMembersRequest) {
-    if let (Ok(addresses), None, false) =
-        (addresses_after(zone, request), zone.role.leader, request.dry_run)
+/// Uses new addresses before they are committed, where this member could not learn them from the log. Members that have
+/// all moved can elect no leader. A follower that has missed its leader's move hears that leader, but cannot answer.
+pub(crate) fn move_before_commit(zone: &mut Zone, request: &v1::MoveMembersRequest) {
+    let is_needed = |moved: &v1::MemberAddress| {
+        // An address that was assumed earlier would otherwise hide the committed one for good.
+        zone.has_assumed_address(moved.member)
+            || zone
+                .role
+                .leader
+                .is_none_or(|leader| leader == moved.member && leader != zone.member_id())
+    };
+    if let Ok(addresses) = addresses_after(zone, request)
+        && !request.dry_run
+        && request.addresses.iter().any(is_needed)
     {
         zone.assume_addresses(addresses);
     }
