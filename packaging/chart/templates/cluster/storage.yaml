@@ -1,4 +1,5 @@
 {{- if include "ashlar.cluster" . }}
+{{- include "ashlar.checks" . }}
 {{- $name := printf "%s-storage" .Release.Name }}
 {{- $cluster := .Values.cluster }}
 {{- $selector := list }}

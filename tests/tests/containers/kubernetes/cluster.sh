@@ -66,6 +66,7 @@ add_node() {
 }
 
 set_address() {
+  local node
   ip -n "$1" address flush dev primary
   ip -n "$1" address add "10.1.0.$2/24" dev primary
   for node in "$work"/nodes/*; do ip -n "${node##*/}" neighbour flush all; done

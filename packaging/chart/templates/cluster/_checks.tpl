@@ -1,5 +1,5 @@
 {{- /* Refuses values with which the pods would run, but not safely. */}}
-{{- if include "ashlar.cluster" . }}
+{{- define "ashlar.checks" }}
 {{- $cluster := .Values.cluster }}
 {{- $keys := list "enabled" "nodeSelector" "tolerations" "initialNodes" "dataDir" "drives" "capacity" "primaryNetwork" "replicationNetwork" "resources" "healthMonitor" "prometheusOperator" "prometheusLabels" }}
 {{- range $key, $_ := $cluster }}
