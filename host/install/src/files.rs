@@ -201,7 +201,12 @@ pub(super) fn write_keys<const N: usize>(
     if table == before {
         return Ok(false);
     }
-    write(path, &table.to_string()).map(|()| true)
+    let text = table.to_string();
+    if path == NODE {
+        // With a file that cannot be read, nothing could correct the mistake.
+        text.parse::<NodeSettings>().map_err(|error| refusal(FailureKind::Usage, error))?;
+    }
+    write(path, &text).map(|()| true)
 }
 
 /// Replaces a file whole or not at all.

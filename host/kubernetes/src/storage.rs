@@ -20,7 +20,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 pub use addresses::Subnet;
-use ashlar_admin::Failure;
+use ashlar_admin::{Failure, FailureKind};
 use ashlar_install::pod::{self, PodFiles};
 pub use readiness::{ReadinessOf, check_ready};
 use serde_json::json;
@@ -119,8 +119,15 @@ impl StoragePod {
 
     /// Runs the servers that the host's files name, at the host's present addresses and with its present drives.
     fn set_up(&mut self) -> Result<(), Failure> {
-        let found = self.find_addresses();
-        self.addresses = self.log.note("find the host's addresses", found).or(self.addresses);
+        // Unlike an API server that does not answer, a network in which the host has no address must halt an upgrade.
+        let wrong_network = match self.find_addresses() {
+            Err(failure) if failure.kind() == FailureKind::Usage => Some(failure),
+            found => {
+                self.addresses =
+                    self.log.note("find the host's addresses", found).or(self.addresses);
+                None
+            }
+        };
         if let Some(HostAddresses { primary, replication }) = self.addresses {
             for server in pod::set_addresses(primary, replication)? {
                 tracing::info!(?server, %primary, %replication, "the host's addresses have changed");
@@ -132,7 +139,7 @@ impl StoragePod {
         self.servers.start_configured()?;
         let copied = servers::copy_repository_credentials();
         self.log.note("copy the repository's credentials", copied);
-        drives
+        wrong_network.map_or(drives, Err)
     }
 
     /// One round of a host that has joined. It fails only for what an operator has to mend: a pod must stay ready while

@@ -236,8 +236,18 @@ fn hosts_exchange_addresses_keep_their_drives_and_one_is_replaced_by_a_fourth() 
         .run(r#"mkdir -p "$work/nodes/n3/mnt/other"; install --set 'cluster.drives={/mnt/other}'"#);
     cluster.run("end storage-n3; start storage n3");
     cluster.until_refused("ready n3", "cluster.drives no longer names it");
+    for (value, words) in [
+        ("cluster.drives={$(data_dir)/drive,/mnt/other}", "on the same file system"),
+        ("cluster.capacity=50MiB", "capacity_bytes"),
+        ("cluster.replicationNetwork=10.9.0.0/24", "none of its addresses"),
+    ] {
+        cluster.run(&format!("install --set \"{value}\"; end storage-n3; start storage n3"));
+        cluster.until_refused("ready n3", words);
+    }
     cluster.run("install --reset-values; end storage-n3; start storage n3");
     cluster.until(ALL_READY);
+    cluster.run("inside storage-n1 ashlar --timeout 60 cert revoke admin/n3");
+    cluster.until("[ $(grep -c 'has joined the zone' \"$work/logs/storage-n3\") = 2 ]; ready n3");
 
     cluster.run("add_node n4; label n4; start storage n4");
     cluster.until("ready n4; [ $(guards) = 4 ]");

@@ -114,8 +114,11 @@ impl StoragePod {
         registry: &mut Registry,
     ) -> Result<(), Failure> {
         let files = PodFiles::read()?;
-        let has_expired =
-            [pod::commands_tls_folder(), PodService::Node.tls_folder()].map(zone::has_expired);
+        let has_lapsed =
+            [pod::commands_tls_folder(), PodService::Node.tls_folder()].map(zone::has_lapsed);
+        // Such a host may be unable to ask the zone whether it was retired.
+        let needs_certificate =
+            has_lapsed.contains(&true) && files.node.is_some_and(|node| registry.is_staying(node));
         // A host that is being retired must not come back. And a join waits for the node, which would hold up the rounds.
         let stays = |zone: &&ZoneSurvey| {
             zone.node(files.node)
@@ -125,11 +128,7 @@ impl StoragePod {
             let has_moved = self.addresses.is_some_and(|now| now.primary != membership.address);
             has_moved || (files.member.is_none() && zone.members.len() < MEMBERS_WANTED)
         });
-        match registry
-            .token()
-            .map(str::to_owned)
-            .filter(|_| is_needed || has_expired.contains(&true))
-        {
+        match registry.token().map(str::to_owned).filter(|_| is_needed || needs_certificate) {
             Some(token) => self.take_part(registry, Some(&token)),
             None => Ok(()),
         }

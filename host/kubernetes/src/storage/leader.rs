@@ -56,11 +56,19 @@ impl StoragePod {
     ) -> Result<bool, Failure> {
         let labelled = self.labelled_hosts()?;
         registry.claim(&self.api, &membership.installation, (&self.host, &labelled))?;
-        if !registry.token().is_some_and(|token| is_lasting(token, zone)) {
-            let request =
-                v1::CreateTokenRequest { life_millis: TOKEN_MILLIS, ..Default::default() };
-            registry.publish_token(&self.api, zone.control.ask("make a token", &request)?.token)?;
-        }
+        let token = match registry.token().filter(|token| is_lasting(token, zone)) {
+            Some(token) => token.to_owned(),
+            None => {
+                let request =
+                    v1::CreateTokenRequest { life_millis: TOKEN_MILLIS, ..Default::default() };
+                zone.control.ask("make a token", &request)?.token
+            }
+        };
+        // This list is taken after the token, so it has no host that was retired before the token was made.
+        let nodes = ZoneSurvey::take(zone.control.clone())?.nodes;
+        let staying =
+            Vec::from_iter(nodes.iter().filter(|node| node.drain.is_none()).map(|node| node.id));
+        registry.publish(&self.api, token, &staying)?;
         // A host that has lost its label but not its replicas leaves a guard without a place, which stops all drains.
         let guards = json!({ "spec": { "replicas": labelled.len().max(zone.nodes.len()) } });
         let scale = format!("deployments/{}-guard/scale", self.options.release);
@@ -74,12 +82,13 @@ impl StoragePod {
     }
 }
 
-/// Whether a host could still join with this token tomorrow. A retirement or a new authority ends a token early.
+/// Whether a host could still join with this token tomorrow. A token gets no name that was revoked after it was made.
 fn is_lasting(token: &str, zone: &ZoneSurvey) -> bool {
     let credentials = Credentials::open(PodService::Member.tls_folder().0, true);
     let checked = credentials.authority().map(|own| own.check_token(token, &credentials.policy()));
     checked.and_then(Result::ok).is_some_and(|token| {
         token.expires_millis > unix_millis() + DAY_MILLIS
+            && credentials.policy().revoked.values().all(|at| *at < token.since_millis)
             && token.members.iter().all(|member| zone.addresses().contains(member))
             && token.members.len() == zone.members.len()
     })

@@ -22,6 +22,12 @@ pub(super) struct MemberTracker {
     uncommitted: BTreeMap<u64, SocketAddr>,
     /// The members that the node is known to have heard of.
     known_to_node: Vec<String>,
+    /// In the last round, all members reached their leader at the addresses in their notes.
+    is_calm: bool,
+}
+
+fn addresses_of(members: &[v1::Member]) -> BTreeMap<u64, SocketAddr> {
+    members.iter().filter_map(|member| Some((member.id, member.address.parse().ok()?))).collect()
 }
 
 impl StoragePod {
@@ -34,19 +40,23 @@ impl StoragePod {
         if self.members.known_to_node.is_empty() {
             self.members.known_to_node.clone_from(&files.members);
         }
-        if files.member.is_some() {
+        let was_calm = std::mem::take(&mut self.members.is_calm);
+        if files.member.is_some() && !was_calm {
             let moved = self.tell_own_member(notes);
             self.log.note("tell the zone of the members' new addresses", moved);
         }
         let with_member = notes.values().filter(|note| note.member.is_some());
-        let noted = with_member.map(|note| pod::member_address(note.address));
+        let noted = with_member.filter(|_| !was_calm).map(|note| pod::member_address(note.address));
         let mut seen = BTreeSet::new();
         let candidates = Vec::from_iter(
             noted.chain(files.members.clone()).filter(|address| seen.insert(address.clone())),
         );
         let zone = ZoneSurvey::take(zone::client(&candidates)?)?;
-        let addresses = zone.addresses();
+        let addresses = zone::leader_first(&zone.members);
         pod::set_members(&addresses)?;
+        self.members.is_calm = self.members.uncommitted.is_empty()
+            && zone.members.iter().all(|member| member.reachable || member.leader)
+            && member_moves(&addresses_of(&zone.members), notes, pod::MEMBER_PORT).is_empty();
         let is_up = zone.node(files.node).is_some_and(|node| node.state() == v1::NodeState::Up);
         let mut running = zone.members.iter().filter(|member| member.reachable || member.leader);
         let is_lost = !running.any(|member| self.members.known_to_node.contains(&member.address));
@@ -75,8 +85,7 @@ impl StoragePod {
         };
         let v1::ListMembersResponse { zone, members, .. } =
             control.ask("list the members", &request)?;
-        let parsed = |member: &v1::Member| Some((member.id, member.address.parse().ok()?));
-        let mut listed: BTreeMap<u64, SocketAddr> = members.iter().filter_map(parsed).collect();
+        let mut listed = addresses_of(&members);
         let moves = member_moves(&listed, notes, pod::MEMBER_PORT);
         if moves.is_empty() && self.members.uncommitted.is_empty() {
             return Ok(());

@@ -19,7 +19,7 @@ use crate::{one_line, supervised};
 
 /// An abstract socket belongs to the host's network namespace, so the guard pod reaches it without a shared folder.
 const SOCKET: &str = "ashlar-storage-pod";
-const JUDGE_EVERY: Duration = Duration::from_secs(2);
+const JUDGE_EVERY: Duration = Duration::from_secs(3);
 /// A verdict is too old to rely on after this time.
 const VERDICT_LASTS: Duration = Duration::from_secs(10);
 /// A storage pod that was ready stays so for this long, which covers an election or a restart of its node.
@@ -66,6 +66,27 @@ struct Verdict {
     last_ready: Option<Instant>,
 }
 
+impl Verdict {
+    fn has_grace(&self) -> bool {
+        self.last_ready.is_some_and(|at| at.elapsed() < GRACE)
+    }
+}
+
+/// What the zone says of this host. `start` is the start number of its node's process.
+#[derive(Debug)]
+enum HostState {
+    InSync {
+        start: u64,
+    },
+    /// Its node and its member work, but some of its replicas are not in sync.
+    Behind {
+        start: u64,
+        words: String,
+    },
+    /// The zone cannot count on its node or its member, for this reason.
+    Unfit(String),
+}
+
 /// Judges the host every few seconds, and answers probes.
 pub(super) fn serve(obstacle: Obstacle, servers: Servers) -> Result<(), Failure> {
     let bound = SocketAddr::from_abstract_name(SOCKET).and_then(|at| UnixListener::bind_addr(&at));
@@ -78,15 +99,32 @@ pub(super) fn serve(obstacle: Obstacle, servers: Servers) -> Result<(), Failure>
         Arc::new(Mutex::new(Verdict { problem, judged: Instant::now(), last_ready: None }));
     let same = Arc::clone(&verdict);
     supervised::spawn("judge", move || {
+        // The start number of the node's process when all its replicas were last in sync.
+        let mut in_sync_at_start = None;
         loop {
             let (judged, obstacle) = (Instant::now(), lock(&obstacle.0).clone());
-            let problem = obstacle.or_else(|| {
-                let problems =
-                    own_problem().unwrap_or_else(explain).into_iter().chain(servers.crashing());
-                problems.reduce(|first, second| format!("{first}; {second}"))
-            });
+            let found =
+                obstacle.map_or_else(|| own_state().unwrap_or_else(explain), HostState::Unfit);
+            let found = match (found, servers.crashing()) {
+                (HostState::Unfit(problem), Some(crash)) => {
+                    HostState::Unfit(format!("{problem}; {crash}"))
+                }
+                (_, Some(crash)) => HostState::Unfit(crash),
+                (found, None) => found,
+            };
             let mut verdict = lock(&same);
-            let last_ready = problem.is_none().then_some(judged).or(verdict.last_ready);
+            let (problem, counts_as_ready) = match found {
+                HostState::InSync { start } => {
+                    in_sync_at_start = Some(start);
+                    (None, true)
+                }
+                // A node that has run all along is behind because it takes over the replicas of a lost host.
+                HostState::Behind { start, words } => {
+                    (Some(words), in_sync_at_start == Some(start) && verdict.has_grace())
+                }
+                HostState::Unfit(problem) => (Some(problem), false),
+            };
+            let last_ready = counts_as_ready.then_some(judged).or(verdict.last_ready);
             *verdict = Verdict { problem, judged, last_ready };
             drop(verdict);
             std::thread::sleep(JUDGE_EVERY);
@@ -103,15 +141,16 @@ fn answer(mut probe: &UnixStream, verdict: &Mutex<Verdict>) -> std::io::Result<(
     probe.set_read_timeout(Some(EXCHANGE_WITHIN))?;
     let mut pod = String::new();
     BufReader::new(probe.take(16)).read_line(&mut pod)?;
-    let Verdict { problem, judged, last_ready } = &*lock(verdict);
-    let has_grace = pod.trim() == "storage" && last_ready.is_some_and(|at| at.elapsed() < GRACE);
-    let is_old = (judged.elapsed() > VERDICT_LASTS).then_some("the zone does not answer this host");
-    let problem = problem.as_deref().or(is_old).filter(|_| !has_grace);
+    let verdict = lock(verdict);
+    let is_old =
+        (verdict.judged.elapsed() > VERDICT_LASTS).then_some("the zone does not answer this host");
+    let has_grace = pod.trim() == "storage" && verdict.has_grace();
+    let problem = verdict.problem.as_deref().or(is_old).filter(|_| !has_grace);
     writeln!(probe, "{}", problem.unwrap_or_default())
 }
 
-fn explain(failure: Failure) -> Option<String> {
-    Some(match failure.exact_reason() {
+fn explain(failure: Failure) -> HostState {
+    HostState::Unfit(match failure.exact_reason() {
         Some(ErrorReason::Unauthenticated) => format!(
             "the zone refuses this host's certificate ({}). If the host was retired, remove its node's label",
             failure.innermost_cause()
@@ -120,28 +159,37 @@ fn explain(failure: Failure) -> Option<String> {
     })
 }
 
-/// Why the zone cannot count on this host's node or member.
-fn own_problem() -> Result<Option<String>, Failure> {
+fn own_state() -> Result<HostState, Failure> {
     let files = PodFiles::read()?;
     let zone = ZoneSurvey::take(zone::client(&files.members)?)?;
     let Some(node) = zone.node(files.node) else {
-        return Ok(Some(
-            "the zone has removed this host's node. Remove the label of its Kubernetes node".into(),
-        ));
+        let words =
+            "the zone has removed this host's node. Remove the label of its Kubernetes node";
+        return Ok(HostState::Unfit(words.to_owned()));
     };
+    let v1::Node { id, start, replicas, .. } = *node;
     if node.state() != v1::NodeState::Up {
-        return Ok(Some(format!("node-{} is not up: {}", node.id, node.cause)));
+        return Ok(HostState::Unfit(format!("node-{id} is not up: {}", node.cause)));
     }
     let member = zone.members.iter().find(|member| Some(member.id) == files.member);
     if let Some(problem) = member.and_then(member_problem) {
-        return Ok(Some(problem));
+        return Ok(HostState::Unfit(problem));
     }
-    let request = v1::CheckStopRequest { nodes: vec![node.id], ..Default::default() };
-    let behind =
-        zone.control.ask("count the replicas that are not in sync", &request)?.replicas_behind();
-    Ok((behind > 0).then(|| {
-        format!("node-{} has {behind} of its {} replicas not in sync yet", node.id, node.replicas)
-    }))
+    let request = v1::CheckStopRequest { nodes: vec![id], ..Default::default() };
+    Ok(
+        match zone
+            .control
+            .ask("count the replicas that are not in sync", &request)?
+            .replicas_behind()
+        {
+            0 => HostState::InSync { start },
+            behind => {
+                let words =
+                    format!("node-{id} has {behind} of its {replicas} replicas not in sync yet");
+                HostState::Behind { start, words }
+            }
+        },
+    )
 }
 
 fn member_problem(member: &v1::Member) -> Option<String> {

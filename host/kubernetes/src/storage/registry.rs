@@ -6,6 +6,7 @@
 //! | `turn` | the host that is founding or joining the zone, and until when its turn lasts |
 //! | `installation` | the id of the zone that the release serves |
 //! | `token` | a join token, which the leader's pod keeps valid |
+//! | `nodes` | the numbers of the zone's nodes that are not being drained. Only their hosts may get new certificates |
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -23,6 +24,7 @@ const NOTE_PREFIX: &str = "host.";
 const TURN: &str = "turn";
 const INSTALLATION: &str = "installation";
 const TOKEN: &str = "token";
+const NODES: &str = "nodes";
 /// A turn that its host does not end is over after this time. A join waits up to two minutes for each server.
 const TURN_MILLIS: u64 = 300_000;
 /// How often a write is repeated after another pod has written first.
@@ -186,11 +188,25 @@ impl Registry {
         api.update(&mut self.secret, changes)
     }
 
-    pub(super) fn publish_token(
+    /// Whether the leader has last listed this node as one that stays in the zone.
+    pub(super) fn is_staying(&self, node: u32) -> bool {
+        self.secret
+            .data
+            .get(NODES)
+            .is_some_and(|list| list.split(' ').any(|listed| listed.parse() == Ok(node)))
+    }
+
+    /// Both change together, so that no retired host finds a new token beside an old list of nodes.
+    pub(super) fn publish(
         &mut self,
         api: &KubernetesApi,
         token: String,
+        staying: &[u32],
     ) -> Result<(), Failure> {
-        api.update(&mut self.secret, [(TOKEN.to_owned(), Some(token))])
+        let nodes = Vec::from_iter(staying.iter().map(u32::to_string)).join(" ");
+        api.update(
+            &mut self.secret,
+            [(TOKEN.to_owned(), Some(token)), (NODES.to_owned(), Some(nodes))],
+        )
     }
 }

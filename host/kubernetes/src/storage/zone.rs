@@ -25,6 +25,7 @@ impl ZoneSurvey {
     pub(super) fn take(control: ZoneClient) -> Result<Self, Failure> {
         let v1::ListMembersResponse { zone, leader, members, .. } =
             control.ask("list the members", &v1::ListMembersRequest::default())?;
+        let control = control.at(&leader_first(&members));
         let request = v1::ListNodesRequest { zone, ..Default::default() };
         let nodes = control.ask("list the nodes", &request)?.nodes;
         Ok(Self { control, leader, members, nodes })
@@ -39,17 +40,33 @@ impl ZoneSurvey {
     }
 }
 
-/// Whether the folder has a certificate that has expired, as after a host was off for months.
-pub(super) fn has_expired(folder: TlsFolder) -> bool {
-    let own = Credentials::open(folder.0, true).own().ok().flatten();
-    own.is_some_and(|own| own.expires_millis <= unix_millis())
+/// The members' addresses in the best order to call them. Each call connects anew, so a detour costs a handshake.
+pub(super) fn leader_first(members: &[v1::Member]) -> Vec<String> {
+    let mut members = Vec::from_iter(members);
+    members.sort_by_key(|member| (!member.leader, !member.reachable));
+    members.into_iter().map(|member| member.address.clone()).collect()
 }
 
-/// A client for these members, with the certificate of the host's commands. If that has expired, it uses the member's,
+/// Whether the folder has a certificate that is revoked, or has expired because the host was off for months. The holder
+/// of a revoked certificate does not learn of that, but the host's other processes do.
+pub(super) fn has_lapsed(folder: TlsFolder) -> bool {
+    let open = |folder: TlsFolder| Credentials::open(folder.0, true);
+    let all = [
+        pod::commands_tls_folder(),
+        PodService::Member.tls_folder(),
+        PodService::Node.tls_folder(),
+    ];
+    open(folder).own().ok().flatten().is_some_and(|own| {
+        let revokes = |other| open(other).policy().revokes(own.subject.name(), own.since_millis);
+        own.expires_millis <= unix_millis() || all.into_iter().any(revokes)
+    })
+}
+
+/// A client for these members, with the certificate of the host's commands. If that has lapsed, it uses the member's,
 /// which the member renews by itself.
 pub(super) fn client(members: &[String]) -> Result<ZoneClient, Failure> {
     let of_member = PodService::Member.tls_folder();
-    let uses_member = of_member.0.exists() && has_expired(pod::commands_tls_folder());
+    let uses_member = of_member.0.exists() && has_lapsed(pod::commands_tls_folder());
     let folder = if uses_member { of_member } else { pod::commands_tls_folder() };
     let control = ZoneClient::from_addresses(&members.join(","), ANSWER_WITHIN)?;
     Ok(control.over(transport_with(Credentials::open(folder.0, true))))
