@@ -156,7 +156,7 @@ fn the_values_of_a_zone_in_pods_reach_their_places() {
     if !needs::has_all("chart", &[Need::Tool("helm")]) {
         return;
     }
-    let plain = render("1.34.0", ZONE_IN_PODS);
+    let plain = render("1.34.0", &format!("{ZONE_IN_PODS},storageClasses.other.default=false"));
     for words in
         ["is-default-class", "--node-selector=ashlar.dev/storage=true", "name: health-monitor"]
     {
@@ -194,6 +194,11 @@ fn values_with_which_a_zone_in_pods_would_be_unsafe_are_refused() {
         ("cluster.drives=/mnt/a", "must be a list"),
         ("cluster.drives={/mnt/a,/mnt/a}", "must be different folders"),
         ("cluster.dataDir=data", "must be the full path"),
+        ("drives={/mnt/a}", "write cluster.drives"),
+        ("cluster.drives={/dev/sdb}", "is a device"),
+        ("cluster.capacity=50%", "must be a size"),
+        ("cluster.capacity=50MiB", "must be a size"),
+        ("cluster.primaryNetwork=eth1", "must be a network"),
         ("cluster.initialNodes=0", "a number from 1"),
     ] {
         let said = try_render("1.34.0", &format!("{ZONE_IN_PODS},{values}")).unwrap_err();

@@ -8,7 +8,7 @@ spec:
   fsGroupPolicy: File
   storageCapacity: {{ include "ashlar.capacity" . | default "false" }}
 {{- $hasDefault := false }}
-{{- range .Values.storageClasses }}{{ if hasKey (. | default dict) "default" }}{{ $hasDefault = true }}{{ end }}{{ end }}
+{{- range .Values.storageClasses }}{{ if eq (toString (. | default dict).default) "true" }}{{ $hasDefault = true }}{{ end }}{{ end }}
 {{- range $name, $given := .Values.storageClasses }}
 {{- $class := $given | default dict }}
 ---
@@ -16,7 +16,7 @@ apiVersion: storage.k8s.io/v1
 kind: StorageClass
 metadata:
   name: {{ $name }}
-  {{- if or (eq (toString $class.default) "true") (and (include "ashlar.cluster" $) (eq $name "ashlar") (not $hasDefault)) }}
+  {{- if or (eq (toString $class.default) "true") (and (include "ashlar.cluster" $) (eq $name "ashlar") (not $hasDefault) (not (hasKey $class "default"))) }}
   annotations: {storageclass.kubernetes.io/is-default-class: "true"}
   {{- end }}
 provisioner: csi.ashlar.dev

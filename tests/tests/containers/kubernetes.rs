@@ -149,9 +149,16 @@ fn the_charts_pods_form_a_zone_that_outlasts_them_their_release_and_their_addres
         "install --set cluster.nodeSelector.disk=ssd",
         "would stop the storage pod of n1",
     );
+    cluster.until_refused(
+        "install --set storageClasses.ashlar.copies=2",
+        "kubectl delete storageclass",
+    );
     let (installation, volume) = (cluster.installation(), cluster.mount_on_n4());
     assert_eq!(cluster.run("guards").trim(), "3");
     cluster.write_file("first");
+    for (node, port) in [(1, 7180), (1, 7080), (4, 7181)] {
+        cluster.until(&format!("scrape 10.1.0.{node} {port} | grep -c ^ashlar_"));
+    }
     a_node_cannot_become_an_admin(&cluster);
 
     // The daemon outlives its pod and that pod's files, and its holder can still start it again.
@@ -238,7 +245,6 @@ fn hosts_exchange_addresses_keep_their_drives_and_one_is_replaced_by_a_fourth() 
     cluster.until_refused("ready n3", "cluster.drives no longer names it");
     for (value, words) in [
         ("cluster.drives={$(data_dir)/drive,/mnt/other}", "on the same file system"),
-        ("cluster.capacity=50MiB", "capacity_bytes"),
         ("cluster.replicationNetwork=10.9.0.0/24", "none of its addresses"),
     ] {
         cluster.run(&format!("install --set \"{value}\"; end storage-n3; start storage n3"));

@@ -17,6 +17,8 @@ use crate::driver::{ENDPOINT_KEY, SECRET_FILES};
 /// The end of each secret's name, and the holder of its certificate.
 const SECRETS: [(&str, &str); 2] =
     [("client", "client/kubernetes"), ("viewer", "viewer/prometheus")];
+/// The name by which Prometheus checks every server of metrics. The node plugin serves its own with the driver's certificate.
+const SERVER_NAME: &str = "localhost";
 const RENEW_EVERY: Duration = Duration::from_secs(10);
 
 /// Renews the certificate if that is due, and takes up a new authority.
@@ -42,6 +44,7 @@ fn is_accepted(folder: &TlsFolder) -> bool {
     let is_rotating = RotationStage::of(authorities.step) != RotationStage::Done;
     held.own().ok().flatten().is_some_and(|own| {
         own.expires_millis > unix_millis()
+            && own.hosts.iter().any(|host| host == SERVER_NAME)
             && !host.policy().revokes(own.subject.name(), own.since_millis)
             && authorities.follows(&held.authorities())
             && (is_rotating || !authorities.has_replaced(&own.authority))
@@ -67,8 +70,11 @@ impl StoragePod {
                     "issuing a certificate, because its secret has no valid one"
                 );
                 folder = TlsFolder(scratch.path().join("new"));
-                let request =
-                    v1::IssueCertificateRequest { name: holder.to_owned(), ..Default::default() };
+                let request = v1::IssueCertificateRequest {
+                    name: holder.to_owned(),
+                    hosts: vec![SERVER_NAME.to_owned()],
+                    ..Default::default()
+                };
                 ashlar_install::trust::issue(&zone.control, &folder, request)?;
             }
             let entry = |file: TlsFile| {

@@ -85,6 +85,12 @@ mount_secret() {
   done
 }
 
+# Reads metrics as the chart's PodMonitor does: `scrape ADDRESS PORT`.
+scrape() {
+  curl -sSf --noproxy '*' --resolve "localhost:$2:$1" "https://localhost:$2/metrics" --cacert <(secret_key ashlar-viewer ca.crt) \
+    --cert <(secret_key ashlar-viewer tls.crt) --key <(secret_key ashlar-viewer tls.key)
+}
+
 # Starts the first container of a pod: `start storage|node|controller NODE`. The pod is named KIND-NODE.
 start() {
   local pod="$1-$2" kind=daemonsets
