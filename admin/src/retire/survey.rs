@@ -278,9 +278,15 @@ impl Admin {
             .try_next("`ashlar host list` and `ashlar cert list` show the hosts"));
         }
         if !(survey.plan.nodes.is_empty() && survey.plan.members.is_empty()) {
-            let stop = format!(
-                "on {host}, remove the package ashlar, whose services keep calling the zone; then wipe its disks"
-            );
+            let stop = match survey.has_pods {
+                true => format!(
+                    "remove the storage label of {host}, whose pod keeps calling the zone; then delete the folders etc, \
+                     state and drive in its cluster.dataDir, and the folder store on its drives"
+                ),
+                false => format!(
+                    "on {host}, remove the package ashlar, whose services keep calling the zone; then wipe its disks"
+                ),
+            };
             survey.plan.next.push(stop);
         }
         Ok(survey.plan)

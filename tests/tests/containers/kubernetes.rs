@@ -223,7 +223,7 @@ fn only_the_host_that_was_down_is_unready(cluster: &Kubernetes) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "nightly"]
 fn hosts_exchange_addresses_keep_their_drives_and_one_is_replaced_by_a_fourth() {
     let Some(cluster) = Kubernetes::start() else { return };
     cluster.run("install; for node in n1 n2 n3; do add_node $node; label $node; done");
@@ -257,9 +257,18 @@ fn hosts_exchange_addresses_keep_their_drives_and_one_is_replaced_by_a_fourth() 
 
     cluster.run("add_node n4; label n4; start storage n4");
     cluster.until("ready n4; [ $(guards) = 4 ]");
-    cluster.run("inside storage-n3 ashlar --timeout 60 host retire n1");
+    let advice = cluster.run("inside storage-n3 ashlar --timeout 60 host retire n1");
+    assert!(advice.contains("remove the storage label of n1"), "{advice}");
     cluster.until_refused("guard_ready n1", "If the host was retired, remove its node's label");
     cluster.until("inside storage-n4 ashlar controlplane members | grep '10.1.0.4:7100 .* up'");
     cluster.run("unlabel n1; end storage-n1");
     cluster.until("[ $(guards) = 3 ]; for node in n2 n3 n4; do guard_ready $node; inside storage-$node ashlar audit; done");
+
+    // The retired host had the authority's key.
+    let authority = cluster.run("secret_key ashlar-client ca.crt");
+    cluster.until("inside storage-n2 ashlar --timeout 60 cert rotate");
+    cluster.until(
+        "scrape 10.1.0.4 7080 | grep -c ^ashlar_; for node in n2 n3 n4; do guard_ready $node; done",
+    );
+    assert_ne!(cluster.run("secret_key ashlar-client ca.crt"), authority);
 }

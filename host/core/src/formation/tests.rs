@@ -122,7 +122,7 @@ fn members_that_are_up_are_found_however_their_hosts_exchange_addresses() {
         let (mut running, mut notes) = (vec![Some(0), Some(1), Some(2)], HostNotes::new());
         for _ in 0..30 {
             let (host, number) = (dice.below(3), dice.below(5));
-            running[host] = Some(number).filter(|_| !running.contains(&Some(number)));
+            running[host] = (!running.contains(&Some(number))).then_some(number);
             let up =
                 || running.iter().enumerate().filter_map(|(host, number)| Some((host, (*number)?)));
             for (host, number) in up() {
